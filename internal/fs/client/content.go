@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/journal"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
+	"github.com/unum-os/unum/internal/fs/sparse"
 	"github.com/unum-os/unum/internal/fs/vfs"
 	"github.com/unum-os/unum/internal/store/blockrange"
 )
@@ -131,13 +132,16 @@ func (c *Client) Seek(ctx context.Context, req vfs.Request, ino ids.Inode, fh, o
 	}
 	var at uint64
 	err := c.withContent(ctx, in, need{mode: server.Read}, func() (err error) {
-		at, err = c.content.seek(ctx, in, off, whence)
+		in.mu.Lock()
+		size := in.attr.Size
+		in.mu.Unlock()
+		at, err = sparse.Seek(off, size, whence, func(off uint64, whence uint32) (uint64, error) { return c.content.seek(ctx, in, off, whence) })
 		return err
 	})
 	return at, err
 }
 
-// seek is Seek for a caller that is admitted.
+// seek is Seek to the byte, for a caller that is admitted.
 func (cc *contentCache) seek(ctx context.Context, in *inode, off uint64, whence uint32) (uint64, error) {
 	const seekHole = 4
 	hole := whence == seekHole

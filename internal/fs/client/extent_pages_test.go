@@ -281,7 +281,7 @@ func TestPagesAgainstModel(t *testing.T) {
 			off = r.IntN(size)
 			for whence, kind := range map[uint32]byte{seekData: 1, seekHole: 0} {
 				want, wantErr := size, error(nil)
-				if i := bytes.IndexByte(isData[off:], kind); i >= 0 {
+				if i := bytes.IndexByte(wholePages(isData)[off:], kind); i >= 0 {
 					want = off + i
 				} else if whence == seekData {
 					want, wantErr = 0, syscall.ENXIO
@@ -296,6 +296,14 @@ func TestPagesAgainstModel(t *testing.T) {
 		}
 		w.same(w.client(2), im.ino, model)
 	}
+}
+
+// wholePages widens the data in a map of a file to the pages that it touches.
+func wholePages(isData []byte) (pages []byte) {
+	for page := range slices.Chunk(isData, 4096) {
+		pages = append(pages, bytes.Repeat([]byte{byte(min(bytes.IndexByte(page, 1)+1, 1))}, len(page))...)
+	}
+	return pages
 }
 
 // relocate moves all extents of an image that are in blocks, and collects the old blocks.

@@ -241,7 +241,8 @@ func (t *Tree) Fsync(ctx context.Context, req vfs.Request, ino ids.Inode, fh uin
 	}
 	_, err := serve(ctx, v, req, ino, func(ctx context.Context) (none, error) {
 		now := v.local.Follower.BeginFlush()
-		err := t.below.FsyncAll(ctx, req, v.local.View.RemoteOf(ino), t.numberBelow(ino, fh)) // Confirm covers all files
+		// Confirm covers all files, so all must be durable.
+		err := t.below.FsyncAll(ctx, req, v.local.View.RemoteOf(ino), t.numberBelow(ino, fh))
 		if err == nil && (v.cluster.Lost() || v.local.Disconnected()) { // it may have flushed a later session
 			return none{}, localcopy.ErrDisconnected
 		}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/sparse"
 	"github.com/unum-os/unum/internal/fs/vfs"
 	"github.com/unum-os/unum/internal/store/blockrange"
 )
@@ -98,33 +99,33 @@ func (t *Tree) read(ctx context.Context, ino ids.Inode, off uint64, buf []byte) 
 
 // Seek finds data or a hole.
 func (t *Tree) Seek(ctx context.Context, _ vfs.Request, ino ids.Inode, _, off uint64, whence uint32) (at uint64, err error) {
-	const seekData = 3
 	err = t.see(ctx, ino, func(v meta.View, own ids.Inode) error {
 		a, err := v.GetAttr(own)
-		if err != nil {
-			return err
+		if err == nil {
+			at, err = sparse.Seek(off, a.Size, whence, func(off uint64, whence uint32) (uint64, error) { return seekByte(v, own, off, whence) })
 		}
-		if off >= a.Size {
-			return syscall.ENXIO
-		}
-		at = off
-		data := false // at at
-		err = extents(v, own, off, func(e *meta.Extent) bool {
-			switch {
-			case whence == seekData:
-				at, data = max(at, e.Off), true
-				return false
-			case e.Off > at:
-				return false
-			}
-			at = e.End()
-			return true
-		})
-		if err == nil && whence == seekData && !data {
-			return syscall.ENXIO
-		}
-		at = min(at, a.Size)
 		return err
 	})
+	return at, err
+}
+
+// seekByte is Seek to the byte, from an offset within the file.
+func seekByte(v meta.View, ino ids.Inode, off uint64, whence uint32) (uint64, error) {
+	const seekData = 3
+	at, data := off, false // data is at at
+	err := extents(v, ino, off, func(e *meta.Extent) bool {
+		switch {
+		case whence == seekData:
+			at, data = max(at, e.Off), true
+			return false
+		case e.Off > at:
+			return false
+		}
+		at = e.End()
+		return true
+	})
+	if err == nil && whence == seekData && !data {
+		return 0, syscall.ENXIO
+	}
 	return at, err
 }

@@ -242,7 +242,7 @@ func TestSnapshots(t *testing.T) {
 		whence uint32
 		want   uint64
 		err    error
-	}{{0, data, 10, nil}, {0, hole, 0, nil}, {11, data, 11, nil}, {11, hole, 13, nil}, {13, data, 1000, nil}, {1900, data, 0, unix.ENXIO}, {1899, hole, 1900, nil}, {5000, hole, 0, unix.ENXIO}} {
+	}{{0, data, 0, nil}, {0, hole, 4096, nil}, {11, hole, 4096, nil}, {1900, data, 1900, nil}, {4096, data, 0, unix.ENXIO}, {4100, hole, 4100, nil}, {5000, hole, 0, unix.ENXIO}} {
 		if at, err := w.tree.Seek(ctx, vfs.Request{}, f.Attr.Ino, 0, v.off, v.whence); !errors.Is(err, v.err) || err == nil && at != v.want {
 			t.Errorf("seek %d from %d: %d, %v", v.whence, v.off, at, err)
 		}

@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/lostfound"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/sparse"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
@@ -272,19 +273,25 @@ func (v *View) Seek(_ context.Context, _ vfs.Request, ino ids.Inode, _, off uint
 		if err = cmp.Or(err, v.endRun(ino)); err != nil {
 			return err
 		}
-		found := whence == unix.SEEK_HOLE && off < a.Size
-		err = vol.extents(ino, off, func(e meta.Extent) bool {
-			if whence == unix.SEEK_DATA {
-				off, found = max(off, e.Off), true
-			} else if e.Off <= off {
-				off = e.End()
-			}
-			return off == e.End()
-		})
-		if err == nil && !found {
-			return syscall.ENXIO
-		}
+		off, err = sparse.Seek(off, a.Size, whence, func(off uint64, whence uint32) (uint64, error) { return vol.seekByte(ino, off, whence) })
 		return err
 	})
+	return off, err
+}
+
+// seekByte is Seek to the byte, from an offset within the file.
+func (vol *volume) seekByte(ino ids.Inode, off uint64, whence uint32) (uint64, error) {
+	found := whence == unix.SEEK_HOLE
+	err := vol.extents(ino, off, func(e meta.Extent) bool {
+		if whence == unix.SEEK_DATA {
+			off, found = max(off, e.Off), true
+		} else if e.Off <= off {
+			off = e.End()
+		}
+		return off == e.End()
+	})
+	if err == nil && !found {
+		return 0, syscall.ENXIO
+	}
 	return off, err
 }
