@@ -69,7 +69,7 @@ func TestFsck(t *testing.T) {
 	n1, cfg := founded(t)
 	n2, cfg2, _ := join(t, ctx, n1, state.RoleStore)
 	awaitVoters(t, n1, n1.id, n2.id)
-	content := strings.Repeat("some content of a file, ", 20_000)
+	content := strings.Repeat("some content of a file, ", blockSized/24)
 	put(t, ctx, n1, 0, "f", content)
 	file := filepath.Join(cfg.Mount, "f")
 	is := func(what string, req *api.CheckRequest, want ...string) {

@@ -195,15 +195,16 @@ type run struct {
 // inline returns copies of the run as extents that carry their data.
 func (r run) inline(es []meta.Extent) []meta.Extent {
 	var data []byte
+	off, left := r.lo, r.n
 	for _, part := range r.parts {
 		for len(part) > 0 {
 			if data == nil {
-				data = make([]byte, 0, min(r.n, meta.MaxInline))
+				data = make([]byte, 0, min(left, meta.MaxInline))
 			}
 			n := min(len(part), cap(data)-len(data))
 			if data, part = append(data, part[:n]...), part[n:]; len(data) == cap(data) {
-				es = append(es, meta.Extent{Off: r.lo, Len: uint32(len(data)), Data: data})
-				r.lo, r.n, data = r.lo+uint64(len(data)), r.n-len(data), nil
+				es = append(es, meta.Extent{Off: off, Len: uint32(len(data)), Data: data})
+				off, left, data = off+uint64(len(data)), left-len(data), nil
 			}
 		}
 	}
