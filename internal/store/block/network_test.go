@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"sync"
+	"testing/synctest"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/buffer"
@@ -48,7 +49,10 @@ func (c *cluster) wired() *network {
 }
 
 // settle waits until all transfers and calls have ended.
-func (nw *network) settle() { time.Sleep(2 * time.Minute) }
+func (nw *network) settle() {
+	time.Sleep(2 * time.Minute)
+	synctest.Wait() // a sleep alone does not order the other goroutines' accesses before the test's
+}
 
 func (nw *network) limit(rate int, nodes ...ids.Node) {
 	nw.mu.Lock()
