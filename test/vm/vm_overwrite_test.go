@@ -34,7 +34,7 @@ func TestGuestOverwritesItsDisk(t *testing.T) {
 
 	c.Lab("kill", "n2")
 	harness.Until(t, "it boots elsewhere", harness.MigrationLimit, func() bool { return g.AwaitState("n1", "running").Node != "n2" })
-	placeOn(g, "n3") // the test connects from n1, which cannot reach its own guests
+	placeOn(g, "n3")                                                                   // the test connects from n1, which cannot reach its own guests
 	if now := connectTo(c, job, "scribbler.unum 7")(); now.found < last.synced-batch { // the count lags by a batch
 		t.Errorf("the guest had synced %d writes, and finds %d", last.synced, now.found)
 	}
