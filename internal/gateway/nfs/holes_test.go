@@ -16,17 +16,18 @@ func (f *testFile) fallocate(st status, op opcode, offset, length uint64) {
 
 func TestHoles(t *testing.T) {
 	t.Parallel()
+	const page, size = 4096, 10 * 4096 // holes are whole pages
 	r := newRig(t)
 	c := r.serve(0).mount(2, "a")
 	f := c.create("f")
 	c.want(ok, putFH(f.handle), setAttr(anonymousState, attrMode, 0o4644))
-	f.fallocate(ok, opAllocate, 0, 1000)
+	f.fallocate(ok, opAllocate, 0, size)
 	equal(t, "mode", c.attr(f.handle, attrMode).Uint32(), 0o644)
-	f.write(ok, 0, unstable, strings.Repeat("a", 300))
-	f.fallocate(ok, opDeallocate, 100, 100)
-	f.fallocate(ok, opDeallocate, 900, 5000)
+	f.write(ok, 0, unstable, strings.Repeat("a", 3*page))
+	f.fallocate(ok, opDeallocate, page, page)
+	f.fallocate(ok, opDeallocate, 9*page, 5*size)
 	f.fallocate(ok, opAllocate, 0, 50)
-	f.write(ok, 500, unstable, "pending")
+	f.write(ok, 5*page+10, unstable, "pending")
 
 	check := func(f *testFile) {
 		t.Helper()
@@ -36,18 +37,18 @@ func TestHoles(t *testing.T) {
 			st   status
 			at   uint64
 		}{
-			{5, contentData, ok, 5}, {5, contentHole, ok, 100}, {150, contentHole, ok, 150}, {100, contentData, ok, 200},
-			{300, contentData, ok, 500}, {500, contentHole, ok, 507}, {507, contentData, errNXIO, 0},
-			{1000, contentHole, errNXIO, 0}, {math.MaxUint64, contentData, errNXIO, 0}, {0, 2, errUnionNotSupp, 0},
+			{5, contentData, ok, 5}, {5, contentHole, ok, page}, {page + 50, contentHole, ok, page + 50}, {page, contentData, ok, 2 * page},
+			{3 * page, contentData, ok, 5 * page}, {5 * page, contentHole, ok, 6 * page}, {6 * page, contentData, errNXIO, 0},
+			{size, contentHole, errNXIO, 0}, {math.MaxUint64, contentData, errNXIO, 0}, {0, 2, errUnionNotSupp, 0},
 		} {
 			reply := f.c.want(s.st, putFH(f.handle), encode(opSeek, f.id, s.from, s.what))
 			if eof, at := reply.Bool(), reply.Uint64(); eof || at != s.at {
 				t.Errorf("%+v: at %d, eof %v", s, at, eof)
 			}
 		}
-		got, _ := f.read(ok, 99, 102)
-		equal(t, "content", got, "a"+strings.Repeat("\x00", 100)+"a")
-		equal(t, "size", f.c.attr(f.handle, attrSize).Uint64(), 1000)
+		got, _ := f.read(ok, page-1, page+2)
+		equal(t, "content", got, "a"+strings.Repeat("\x00", page)+"a")
+		equal(t, "size", f.c.attr(f.handle, attrSize).Uint64(), size)
 	}
 	check(f)
 	r.cluster.Snapshot(sharefstest.Root, "s")
@@ -69,9 +70,9 @@ func TestHoles(t *testing.T) {
 	f = r.serve(1).mount(2, "b").create("f")
 	check(f)
 
-	f.write(ok, 999, unstable, "z")
-	reply := f.c.want(ok, putFH(f.handle), encode(opSeek, f.id, uint64(999), contentHole))
-	equal(t, "the hole at the end", reply.Bool() && reply.Uint64() == 1000, true)
+	f.write(ok, size-1, unstable, "z")
+	reply := f.c.want(ok, putFH(f.handle), encode(opSeek, f.id, uint64(size-1), contentHole))
+	equal(t, "the hole at the end", reply.Bool() && reply.Uint64() == size, true)
 }
 
 // Linux falls back to READ and WRITE only after NFS4ERR_NOTSUPP.
