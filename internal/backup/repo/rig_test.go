@@ -111,7 +111,7 @@ func (r *rig) use(d disk.FS, dir string) {
 }
 
 func (r *rig) addVolume(name string, id ids.Volume) {
-	v := &volume{id: id, db: must(pebble.Open("", &pebble.Options{FS: vfs.NewMem(), Logger: quiet{pebble.DefaultLogger}}))}
+	v := &volume{id: id, db: must(pebble.Open("", &pebble.Options{FS: vfs.NewMem(), Logger: quiet{pebble.DefaultLogger}, FormatMajorVersion: pebble.FormatNewest}))}
 	r.Cleanup(func() { v.db.Close() })
 	v.session = v.apply(meta.Command{Open: &meta.OpenSession{Node: 1, Nonce: 1}}).Session
 	r.volumes[name] = v

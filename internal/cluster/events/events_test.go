@@ -66,7 +66,7 @@ func must[T any](v T, err error) T {
 }
 
 func newReplica(t *testing.T) *replica {
-	r := &replica{db: must(pebble.Open("", &pebble.Options{FS: vfs.NewMem()}))}
+	r := &replica{db: must(pebble.Open("", &pebble.Options{FS: vfs.NewMem(), FormatMajorVersion: pebble.FormatNewest}))}
 	t.Cleanup(func() { r.db.Close() })
 	must(r.Do(t.Context(), state.Command{Init: &state.Init{ClusterID: [16]byte{1}, Name: "unum", CACert: []byte("cert"), Hostname: "a", Addr: "a:7400", Key: state.KeyHash{1}, Now: 1}}))
 	must(r.Do(t.Context(), state.Command{UpdateMember: &state.UpdateMember{Node: 1, Rules: state.ObjectRules}}))

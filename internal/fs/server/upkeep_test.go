@@ -46,7 +46,8 @@ func (quietLogger) Infof(string, ...any) {}
 var upkeepSpace = multiraft.NewSpace(ids.RootGroup)
 
 func newUpkeepRig(t *testing.T) *upkeepRig {
-	db, err := pebble.Open("", &pebble.Options{FS: vfs.NewMem(), Logger: quietLogger{}})
+	// The writer of the older table formats keeps channels in a global pool, and panics when another synctest bubble gets one.
+	db, err := pebble.Open("", &pebble.Options{FS: vfs.NewMem(), Logger: quietLogger{}, FormatMajorVersion: pebble.FormatNewest})
 	if err != nil {
 		t.Fatal(err)
 	}
