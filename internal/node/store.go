@@ -87,13 +87,14 @@ func (s *storeParts) openDisks() (*disks.Set, error) {
 	cfg, dir, log := s.cfg, s.cfg.dir(), s.log("segment")
 	// The directory's format is raised by finalization, and is known before the cluster state is.
 	paged := func() bool { return s.file.Info().ClusterVersion().Has(clusterversion.PageChecksums) }
-	primary, err := segment.Start(segment.Config{Dir: dir.Join(datadir.DirBlocks), FS: cfg.FS, Log: log, Paged: paged})
+	matches := func(name segment.Name, data []byte) bool { return block.Matches(s.key, name, data) }
+	primary, err := segment.Start(segment.Config{Dir: dir.Join(datadir.DirBlocks), FS: cfg.FS, Log: log, Paged: paged, Matches: matches})
 	if err != nil {
 		return nil, dir.DamagedBlocks(err)
 	}
 	return disks.Open(primary, disks.Config{Dir: cfg.Dir, Mount: cfg.Mount, Owner: disks.Owner{Cluster: s.file.Cluster, Node: s.id},
 		Add: cfg.Disks.Add, Retire: cfg.Disks.Retire, ExtraOnly: cfg.Disks.ExtraOnly, Reserve: client.Reserve, FS: cfg.FS, Log: log,
-		Paged: paged, Protect: cfg.DiskKey.Protect, Complete: cfg.Without != 0, Explain: dir.DamagedBlocks}) // unum up --without checks for every block
+		Paged: paged, Matches: matches, Protect: cfg.DiskKey.Protect, Complete: cfg.Without != 0, Explain: dir.DamagedBlocks}) // unum up --without checks for every block
 }
 
 // openBlocks builds the replicated block store on this node's disks.

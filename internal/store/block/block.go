@@ -22,6 +22,11 @@ func NameOf(key [32]byte, data []byte) ids.BlockName {
 	return n
 }
 
+// Matches reports whether data is the block or shard of that name.
+func Matches(key [32]byte, name segment.Name, data []byte) bool {
+	return erasure.Intact(name, data) || NameOf(key, data) == ids.BlockName(name)
+}
+
 // Need returns how many replicas must have a block: a majority. If a witness votes, one of two
 // suffices while the other is dead, because the metadata that references the block can still
 // change then, and must not wait for the dead node.

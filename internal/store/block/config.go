@@ -12,7 +12,6 @@ import (
 	"github.com/unum-os/unum/internal/store/claims/claimdb"
 	"github.com/unum-os/unum/internal/store/diskcache"
 	"github.com/unum-os/unum/internal/store/disks"
-	"github.com/unum-os/unum/internal/store/erasure"
 	"github.com/unum-os/unum/internal/store/placement"
 	"github.com/unum-os/unum/internal/store/segment"
 )
@@ -154,10 +153,7 @@ func (e *env) dutiesOf(place *placement.Map, name ids.BlockName) func(ids.Volume
 	return func(v ids.Volume) claims.Duty { return claims.DutyOf(place, e.cfg.Self, v, name) }
 }
 
-// matchesName reports whether data is the block or shard of that name.
-func (e *env) matchesName(name segment.Name, data []byte) bool {
-	return erasure.Intact(name, data) || NameOf(e.cfg.Key, data) == ids.BlockName(name)
-}
+func (e *env) matchesName(name segment.Name, data []byte) bool { return Matches(e.cfg.Key, name, data) }
 
 // readVolume asks a volume for a page of its journal or of its blocks, within the time limit of one call.
 func (e *env) readVolume(ctx context.Context, v ids.Volume, q claims.Query) (claims.Page, error) {

@@ -48,10 +48,11 @@ type Config struct {
 	Explain func(error) error
 	// Protect, if set, unlocks or encrypts the node's directory on an extra disk before that is used.
 	Protect func(dir string) error
-	// Paged is segment.Config.Paged for the extra disks.
-	Paged func() bool
-	FS    disk.FS
-	Log   *slog.Logger
+	// Paged and Matches are those of segment.Config, for the extra disks. A block that does not match is not moved either.
+	Paged   func() bool
+	Matches func(segment.Name, []byte) bool
+	FS      disk.FS
+	Log     *slog.Logger
 
 	// Tests replace these.
 	device                func(string) (uint64, error)
@@ -327,7 +328,7 @@ func (s *Set) openStore(ctx context.Context, m *member) (err error) {
 		_ = disk.SyncDir(s.cfg.FS, s.primary.Dir())
 	}
 	m.store, err = call(m, s.cfg.hangAfter, func() (*segment.Store, error) {
-		return segment.Start(segment.Config{Dir: storeDir(m.path), FS: s.cfg.FS, Log: s.cfg.Log, Paged: s.cfg.Paged,
+		return segment.Start(segment.Config{Dir: storeDir(m.path), FS: s.cfg.FS, Log: s.cfg.Log, Paged: s.cfg.Paged, Matches: s.cfg.Matches,
 			IndexDir: s.indexDir(m), IndexCache: max(extraCache/int64(len(s.members)-1), minCache)})
 	})
 	if err != nil {

@@ -227,6 +227,8 @@ func (s *Set) move(m *member, name segment.Name) error {
 		return nil
 	case err != nil:
 		return err
+	case s.cfg.Matches != nil && !s.cfg.Matches(name, data): // a put would give the wrong bytes valid page checksums
+		return m.do(s.cfg.hangAfter, func() error { m.store.Forget(name); m.store.Alter(); return nil })
 	case int(m.store.Size(name)) < len(data):
 		return s.PutPacked(name, data)
 	}

@@ -30,17 +30,11 @@ func (s *Store) addTable(r *pending) {
 	}
 }
 
-// addTableToCopy is addTable for a copy. Page checksums vouch for the block's name, but the payload's checksum does not,
-// so the old record's header must confirm the name. Otherwise the copy is verified by its hash, as a whole.
+// addTableToCopy is addTable for a copy. A read by range trusts page checksums as it would the block's hash. A payload can
+// be wrong despite its own checksum, so it must match its name first. Otherwise the copy's first read hashes it, and drops it.
 func (s *Store) addTableToCopy(r *pending) {
-	if r.table != nil || r.packed || !s.paged() {
-		return
-	}
-	b := make([]byte, recordSize)
-	if s.readSegment(r.from.segment, b, int64(r.from.off)) {
-		if h, ok := decodeRecord(b, s.id, r.from.segment, int64(r.from.off)); ok && h.name == r.Name && h.crc == r.crc {
-			s.addTable(r)
-		}
+	if r.table == nil && !r.packed && s.paged() && s.cfg.Matches != nil && s.cfg.Matches(r.Name, r.Data) {
+		s.addTable(r)
 	}
 }
 

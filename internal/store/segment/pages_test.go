@@ -17,6 +17,14 @@ import (
 
 func always() bool { return true }
 
+// isTestBlock stands in for the hash, which the names of the tests' blocks are not.
+func isTestBlock(name Name, data []byte) (is bool) {
+	for _, b := range blocks.Range {
+		is = is || b.(Block).Name == name && bytes.Equal(b.(Block).Data, data)
+	}
+	return is
+}
+
 func wantRange(t testing.TB, s *Store, b Block, from, n int) {
 	t.Helper()
 	got := make([]byte, n)
@@ -81,7 +89,7 @@ func TestReadRange(t *testing.T) {
 // Until it may, the store writes nothing that release 0.4 cannot read. Afterwards it holds both kinds of records.
 func TestOldAndPagedRecords(t *testing.T) {
 	m, finalized := disk.NewMem(), false
-	cfg := Config{Dir: "/s", FS: m, SegmentSize: minSegment, Paged: func() bool { return finalized }}
+	cfg := Config{Dir: "/s", FS: m, SegmentSize: minSegment, Paged: func() bool { return finalized }, Matches: isTestBlock}
 	s := open(t, cfg)
 	all := fill(t, s, 30, 15_000)
 	drop(s, all, func(i int) bool { return i%2 == 0 })
@@ -124,7 +132,7 @@ func TestOldAndPagedRecords(t *testing.T) {
 
 func TestFlippedPage(t *testing.T) {
 	m := disk.NewMem()
-	s := open(t, Config{Dir: "/s", FS: m, Paged: always})
+	s := open(t, Config{Dir: "/s", FS: m, Paged: always, Matches: isTestBlock})
 	b := block(1, 20_000)
 	put(t, s, b)
 	flipIn(t, m, s.segmentPath(1), int64(s.at(b.Name).off)+recordSize+5000)
@@ -146,7 +154,7 @@ func TestFlippedPageChecksum(t *testing.T) {
 		},
 	} {
 		m := disk.NewMem()
-		s := open(t, Config{Dir: "/s", FS: m, Paged: always})
+		s := open(t, Config{Dir: "/s", FS: m, Paged: always, Matches: isTestBlock})
 		put(t, s, b)
 		put(t, s, later)
 		if found, err := mend(s); found || err != nil {
@@ -154,7 +162,7 @@ func TestFlippedPageChecksum(t *testing.T) {
 		}
 		flipIn(t, m, s.segmentPath(1), s.at(b.Name).tableOff()+5)
 		m = m.Crash(0)
-		s = open(t, Config{Dir: "/s", FS: m, Paged: always})
+		s = open(t, Config{Dir: "/s", FS: m, Paged: always, Matches: isTestBlock})
 		if err := rangeError(s, b.Name, 4096, 10); !errs.Has(err, errs.Corrupt) {
 			t.Fatalf("before %s: %v", name, err)
 		}
@@ -168,7 +176,7 @@ func TestFlippedPageChecksum(t *testing.T) {
 
 func TestTornPageChecksums(t *testing.T) {
 	m := disk.NewMem()
-	s := open(t, Config{Dir: "/s", FS: m, Paged: always})
+	s := open(t, Config{Dir: "/s", FS: m, Paged: always, Matches: isTestBlock})
 	b := block(1, 20_000)
 	put(t, s, b)
 	flipIn(t, m, s.segmentPath(1), s.at(b.Name).tableOff()+5)
@@ -178,8 +186,24 @@ func TestTornPageChecksums(t *testing.T) {
 	}
 }
 
+// A record without page checksums may have been wrong since its put, which each read of the whole block would notice.
+func TestCleaningDoesNotVouchForWrongBytes(t *testing.T) {
+	finalized := false
+	s := open(t, Config{Dir: "/s", FS: disk.NewMem(), Paged: func() bool { return finalized }, Matches: isTestBlock})
+	good, wrong := block(1, 20_000), Block{block(2, 20_000).Name, block(3, 20_000).Data}
+	put(t, s, good, wrong)
+	finalized = true
+	if _, err := s.move(t.Context(), []place{{good.Name, s.at(good.Name)}, {wrong.Name, s.at(wrong.Name)}}); err != nil {
+		t.Fatal(err)
+	}
+	wantRange(t, s, good, 5000, 10)
+	if err := rangeError(s, wrong.Name, 0, 10); !errors.Is(err, ErrNoTable) {
+		t.Fatalf("a range of a wrong block: %v", err)
+	}
+}
+
 func TestWrongIndexEntry(t *testing.T) {
-	s := open(t, Config{Dir: "/s", FS: disk.NewMem(), Paged: always})
+	s := open(t, Config{Dir: "/s", FS: disk.NewMem(), Paged: always, Matches: isTestBlock})
 	a, b := block(1, 20_000), block(2, 20_000)
 	put(t, s, a, b)
 	ea, eb := s.at(a.Name), s.at(b.Name)

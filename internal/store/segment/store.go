@@ -34,6 +34,8 @@ type Config struct {
 
 	// Paged reports whether records may have page checksums, which release 0.4 cannot read. Nil: they may not.
 	Paged func() bool
+	// Matches reports whether data is the block of that name. Clean gives page checksums only to the copies that match.
+	Matches func(name Name, data []byte) bool
 
 	// Tests replace the constants of these names.
 	checkpointBytes   int64
