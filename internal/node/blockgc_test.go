@@ -41,7 +41,7 @@ func TestLeadersChangeInCollection(t *testing.T) {
 	for _, n := range []*Node{n1, n2, n3} {
 		awaitVoters(t, n, 1, 2, 3)
 	}
-	put(t, ctx, n1, 0, "f", strings.Repeat("0123456789", 30_000))
+	put(t, ctx, n1, 0, "f", strings.Repeat("0123456789", blockSized/10))
 	holds(t, n3, 0, 1)
 	blockOf(t, n3, 0, "f") // the content may come in a later entry than the name
 	view := meta.NewView(n3.replicas.Host().State(), n3.replicas.Root().Space())

@@ -173,7 +173,7 @@ func TestFailureDomains(t *testing.T) {
 	})
 	const blocks = 40 // by chance each third one would have both copies in one domain
 	for i := range blocks {
-		put(t, ctx, n1, 0, fmt.Sprint(i), strings.Repeat(fmt.Sprintf("%4d", i), 25<<10))
+		put(t, ctx, n1, 0, fmt.Sprint(i), strings.Repeat(fmt.Sprintf("%4d", i), blockSized/4))
 	}
 	each := func(nodes ...*Node) func() bool { // block is on one of these
 		return func() bool {

@@ -30,7 +30,7 @@ func TestRecoveryKnowsStripes(t *testing.T) {
 	n2, _, stop2 := join(t, ctx, n1, state.RoleStore)
 	n3, _, stop3 := join(t, ctx, n1, state.RoleStore)
 	awaitVoters(t, n1, 1, 2, 3)
-	content := strings.Repeat("x", 200_000)
+	content := strings.Repeat("x", blockSized)
 	put(t, ctx, n1, 0, "f", content)
 	convertToStripes(t, ctx, []*Node{n1, n2, n3}, 0)
 	if volumes := n1.leaver.Endangered(3); volumes != "" {

@@ -19,7 +19,7 @@ func TestRewritingDoesNotGrow(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
 	n, _ := founded(t)
-	const size, rounds = 1 << 20, 12
+	const size, rounds = 4 << 20, 12
 	e, o, err := n.fs.tree.Create(ctx, vfs.Request{}, ids.Volume(0).Root(), "log", 0o644, 2)
 	if err != nil {
 		t.Fatal(err)
@@ -30,7 +30,7 @@ func TestRewritingDoesNotGrow(t *testing.T) {
 	rng := rand.New(random)
 	for round := range rounds {
 		for off := 0; off < size; {
-			piece := make([]byte, min(512<<rng.IntN(8)+rng.IntN(512), size-off)) // some travel in the log, some in blocks
+			piece := make([]byte, min(512<<rng.IntN(12)+rng.IntN(512), size-off)) // some travel in the log, some in blocks
 			random.Read(piece)
 			if _, err := n.fs.tree.Write(ctx, vfs.Request{}, ino, o.Handle, uint64(off), piece, vfs.WriteInfo{}); err != nil {
 				t.Fatal(err)

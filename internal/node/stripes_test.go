@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/binary"
+	"fmt"
 	"hash/crc32"
 	"math/rand/v2"
 	"os"
@@ -82,7 +83,7 @@ func TestStripes(t *testing.T) {
 	n2, cfg2, stop2 := join(t, ctx, n1, state.RoleStore)
 	n3, cfg3, stop3 := join(t, ctx, n1, state.RoleStore)
 	awaitVoters(t, n1, 1, 2, 3)
-	lost, kept := strings.Repeat("lost ", 40_000), strings.Repeat("kept ", 40_000)
+	lost, kept := strings.Repeat("lost ", blockSized/5), strings.Repeat("kept ", blockSized/5)
 	put(t, ctx, n1, 0, "lost", lost)
 	put(t, ctx, n1, 0, "kept", kept)
 	convertToStripes(t, ctx, []*Node{n1, n2, n3}, 0)
@@ -111,7 +112,7 @@ func TestStripes(t *testing.T) {
 		}
 	}
 	behind := func() bool { return slices.ContainsFunc(n1.monitor.Status(ctx).Members, (*api.Member).GetBehind) }
-	const tooFew = "200000 bytes of it are lost, starting at byte 0: too few good shards remain"
+	tooFew := fmt.Sprint(blockSized) + " bytes of it are lost, starting at byte 0: too few good shards remain"
 	miscompute(n3)
 	finds(&api.CheckRequest{Read: true}, "mended", "n3 (host) had no good shard of 1 of its blocks; they have been repaired")
 	n2.store.segments.Forget(shard(n2))
