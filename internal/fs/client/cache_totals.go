@@ -4,9 +4,9 @@ import "sync/atomic"
 
 // cacheTotals sums what the clients of all volumes hold, because the limits of the cache apply to the node.
 type cacheTotals struct {
-	inodes, names, contents, extents atomic.Int64 // as of each client's last sweep
-	dirty                            atomic.Int64
-	storing                          atomic.Int64 // blocks, by flushes
+	inodes, names, contents, extents, kept atomic.Int64 // as of each client's last sweep
+	dirty                                  atomic.Int64
+	storing                                atomic.Int64 // blocks, by flushes
 
 	syncers recentSyncs
 	order   volumeOrder

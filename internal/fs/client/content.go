@@ -27,10 +27,10 @@ type contentCache struct {
 	sess   *session.Session
 	inodes *inodeTable
 
-	streams      blockrange.Streams
-	readingAhead atomic.Int32 // blocks that readAhead is fetching
-	incomplete   inodeSet     // files that completeExtents has to look at
-	trimAt       int          // tests set it to replace fileExtentsUpTo
+	streams          blockrange.Streams
+	readingAhead     atomic.Int32 // blocks that readAhead is fetching
+	behind           inodeSet     // files for catchUp
+	trimAt, keepUpTo int          // tests set them to replace fileExtentsUpTo and keptFileUpTo
 }
 
 // yieldAfter is how long a read that waits for a block may delay a recall. A longer delay could cost the session.

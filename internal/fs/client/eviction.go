@@ -2,6 +2,8 @@ package client
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"syscall"
 	"time"
 
@@ -26,7 +28,7 @@ type sweeper struct {
 
 	// Used only by run.
 	cached, names, contents share     // inodes, directory entries and bytes of inline content at the last sweep
-	extents                 share     // bytes of trees of extents, likewise
+	extents, kept           share     // bytes of trees of extents, of other files and of kept ones, likewise
 	pruned                  []newFile // see evictNew
 }
 
@@ -34,7 +36,7 @@ func newSweeper(c *Client) *sweeper {
 	t := c.cfg.totals
 	return &sweeper{sess: c.sess, inodes: c.inodes, handles: c.handles, backlog: c.backlog, kernel: c.kernel, leases: c.leases,
 		done: make(chan struct{}, 1), cached: share{total: &t.inodes}, names: share{total: &t.names}, contents: share{total: &t.contents},
-		extents: share{total: &t.extents}}
+		extents: share{total: &t.extents}, kept: share{total: &t.kept}}
 }
 
 // The limits apply to all volumes together.
@@ -53,6 +55,8 @@ const (
 	contentIdle  = 10 * time.Second
 	// extentsUpTo is how many bytes the trees of extents may take after a sweep.
 	extentsUpTo = 2 * fileExtentsUpTo
+	// keptUpTo is the same for the kept files in use, which count separately.
+	keptUpTo = 2 * keptFileUpTo
 	// keepNames is how many directory entries the cache keeps. Above it, directories are released after namesIdle.
 	keepNames = 150_000
 	namesIdle = 10 * time.Second
@@ -69,7 +73,7 @@ const (
 func (sw *sweeper) run(ctx context.Context, stop context.CancelCauseFunc) {
 	timer := time.NewTimer(sweepEvery)
 	defer timer.Stop()
-	defer func() { sw.cached.set(0); sw.names.set(0); sw.contents.set(0); sw.extents.set(0) }()
+	defer func() { sw.cached.set(0); sw.names.set(0); sw.contents.set(0); sw.extents.set(0); sw.kept.set(0) }()
 	for {
 		select {
 		case <-ctx.Done():
@@ -100,6 +104,7 @@ func (sw *sweeper) sweepAll(ctx context.Context, mostNames int) {
 		names += in.cachedNames()
 	}
 	sw.contents.set(contents)
+	sw.shedKept(all, keptUpTo)
 	sw.shedExtents(all, extentsUpTo)
 	names = sw.names.set(names)
 	for _, in := range all {
@@ -186,14 +191,38 @@ func (in *inode) thin(much bool) (left int) {
 	return 0
 }
 
+// shedKept stops keeping the extents of files in use while the node has more than most bytes of them, first the largest.
+func (sw *sweeper) shedKept(all []*inode, most int) {
+	sizes, own := map[*inode]int{}, 0
+	for _, in := range all {
+		in.mu.Lock()
+		if n := in.content.extents.Memory(); n > 0 && in.keptInUse() {
+			sizes[in], own = n, own+n
+		}
+		in.mu.Unlock()
+	}
+	for _, in := range slices.SortedFunc(maps.Keys(sizes), func(a, b *inode) int { return sizes[b] - sizes[a] }) {
+		if sw.kept.set(own) <= most {
+			return
+		}
+		in.mu.Lock()
+		if in.keptInUse() {
+			in.content.paging.giveUp()
+		}
+		in.mu.Unlock()
+		own -= sizes[in]
+	}
+	sw.kept.set(own)
+}
+
 // shedExtents drops the trees of extents while the node has more than most bytes of them, first those of files that
-// are not open. It spares a file whose extents would be saved with its uncommitted changes.
+// are not open. It spares the kept files in use.
 func (sw *sweeper) shedExtents(all []*inode, most int) {
 	var large []*inode
 	own := 0
 	for _, in := range all {
 		in.mu.Lock()
-		if n := in.content.extents.Memory(); n > 0 {
+		if n := in.content.extents.Memory(); n > 0 && !in.keptInUse() {
 			large, own = append(large, in), own+n
 		}
 		in.mu.Unlock()
@@ -204,11 +233,12 @@ func (sw *sweeper) shedExtents(all []*inode, most int) {
 				return
 			}
 			in.mu.Lock()
-			c := &in.content
-			needed := (in.changes.Dirty() || in.hold.Pages.Mapped()) && c.extents.Complete() && c.extents.Len() <= maxWhole
-			if (in.open.count > 0) == open && !needed {
+			if c := &in.content; (in.open.count > 0) == open && !in.keptInUse() {
 				own = max(0, own-c.extents.Memory())
-				c.forget()
+				abandoned := c.paging != nil && c.paging.abandoned
+				if c.forget(); abandoned { // or the next change would load them all again
+					c.usePaging().giveUp()
+				}
 			}
 			in.mu.Unlock()
 		}

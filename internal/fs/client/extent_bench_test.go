@@ -29,6 +29,7 @@ func BenchmarkOverwrite(b *testing.B) {
 			fh := w.open(c, im.ino)
 			w.ok(c.Fallocate(w.ctx, who, im.ino, fh, 0, 256<<20, 0)) // the leader folds only files of some size
 			w.wantExtents(c, im, 0, 1)
+			w.caughtUp(c, im.ino) // once for each lease
 			db := w.host.State()
 			w.ok(db.Flush())
 			for db.Metrics().Compact.NumInProgress > 0 { // these belong to the creation

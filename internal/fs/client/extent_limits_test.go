@@ -56,8 +56,10 @@ func TestPageWithoutLeaseIsNotFollowed(t *testing.T) {
 	_, err := c.leases.revoke(w.ctx, who, in)
 	w.ok(err)
 	w.ok(c.content.load(w.ctx, in, 0, 1))
-	defer in.mu.Unlock()
-	if x := &in.content.extents; x.Empty() || x.Complete() || !c.content.completeExtents(w.ctx, in) {
-		t.Errorf("%d extents are cached, and the file is looked at again", x.Len())
+	x := &in.content.extents
+	partial := !x.Empty() && !x.Complete()
+	in.mu.Unlock()
+	if _, again, err := c.content.catchUp(w.ctx, in); !partial || again || err != nil {
+		t.Errorf("partly cached: %v, looked at again: %v, %v", partial, again, err)
 	}
 }

@@ -24,18 +24,18 @@ const (
 	randomPage = 2 << 10
 	pageGrowth = 4
 	maxPage    = 1 << 20
-	// maxWhole is the most extents that are fetched only to know a whole file; see completeExtents.
+	// maxWhole is the most extents that are fetched for a reader or a fold, only to know a whole file.
 	maxWhole = 16 << 10
 	// maxSearched bounds the inline bytes that one search for them fetches.
 	maxSearched = 16 << 20
-	// fileExtentsUpTo bounds the memory for one file's extents, apart from those that requests are waiting for.
+	// fileExtentsUpTo bounds the memory for the extents of a file that is not kept, apart from those that requests are waiting for.
 	fileExtentsUpTo = 64 << 20
 )
 
 // contentState is a file's cached committed extents.
 type contentState struct {
 	extents journal.ExtentMap
-	paging  *paging // nil for a file that is at rest, and known completely or not at all
+	paging  *paging // nil for a file that is at rest, and either unknown or complete with few extents
 
 	// Guarded by backlog.turn.
 	foldIn   int    // inline bytes until fold looks at the file again
@@ -52,10 +52,8 @@ type paging struct {
 // pagingHistory is the part of paging that is dropped with the extents.
 type pagingHistory struct {
 	pages    [8]pageEnd // the latest, newest first, to recognize that many sequential readers
-	written  bool       // the file has been changed here
 	searched bool       // by inlineExtents
-	outdated bool       // compaction may have moved extents since they were loaded
-	tooLarge bool       // completeExtents has given up
+	keptState
 }
 
 // pageEnd says where a page of some size has ended.
@@ -73,15 +71,27 @@ type extentFetch struct {
 
 // apply updates the extents for committed operations.
 func (c *contentState) apply(ops []meta.Op) {
-	var wanted []journal.Range
 	if p := c.paging; p != nil {
 		for _, f := range p.fetches {
 			f.during = append(f.during, ops...)
 		}
-		p.written, wanted = true, p.wanted
 	}
 	c.extents.Apply(ops)
-	c.extents.Trim(fileExtentsUpTo, wanted)
+	c.trim(fileExtentsUpTo, keptFileUpTo)
+}
+
+// trim bounds the memory of the extents to limit. A kept file may take keptLimit, beyond which it is no longer kept.
+func (c *contentState) trim(limit, keptLimit int) {
+	var wanted []journal.Range
+	if p := c.paging; p != nil {
+		if p.kept && c.extents.Memory() <= keptLimit {
+			return
+		}
+		if wanted = p.wanted; p.kept {
+			p.giveUp()
+		}
+	}
+	c.extents.Trim(limit, wanted)
 }
 
 // forget drops the extents. Pages in transit stay valid.
@@ -106,7 +116,11 @@ func (c *contentState) usePaging() *paging {
 
 // releasePaging frees c.paging if it is not needed.
 func (c *contentState) releasePaging() {
-	if p := c.paging; p != nil && len(p.fetches)+len(p.wanted) == 0 && (c.extents.Empty() || c.extents.Complete() && !p.outdated) {
+	p := c.paging
+	if p == nil || len(p.fetches)+len(p.wanted) > 0 || p.abandoned {
+		return
+	}
+	if c.extents.Empty() && !p.kept || c.extents.Complete() && !p.behind() && c.extents.Memory() == 0 {
 		c.paging = nil
 	}
 }
@@ -227,17 +241,17 @@ func (cc *contentCache) fetchPage(ctx context.Context, in *inode, epoch uint64, 
 	c := &in.content
 	c.extents.Fill(page.Lo, page.Hi, page.extents)
 	c.extents.Apply(f.during)
-	c.extents.Trim(cc.extentLimit(), c.paging.wanted)
+	c.trim(cc.extentLimit(), cc.keptLimit())
 	c.paging.notePage(&q, page.Hi)
-	if !c.extents.Complete() {
-		cc.incomplete.add(in)
+	if in.hold.Pages.Mapped() { // it can change without a request
+		cc.keepExtents(in)
 	}
 	return &page, cc.cfg.checkPaged(c.extents.Memory())
 }
 
 // fetchAll returns all current extents of a file without caching them, or false if they were outdated when they
-// arrived. It returns errTooManyExtents beyond most extents or bytes. The caller holds in.mu, which is released meanwhile.
-func (cc *contentCache) fetchAll(ctx context.Context, in *inode, epoch uint64, mostExtents, mostBytes int) (all journal.Extents, current bool, err error) {
+// arrived. The caller holds in.mu, which is released meanwhile.
+func (cc *contentCache) fetchAll(ctx context.Context, in *inode, epoch uint64) (all journal.Extents, current bool, err error) {
 	f := &extentFetch{}
 	current, err = cc.runFetch(ctx, in, epoch, f, func(ctx context.Context) error {
 		for from, size := uint64(0), 0; from != journal.Uncut; {
@@ -249,9 +263,7 @@ func (cc *contentCache) fetchAll(ctx context.Context, in *inode, epoch uint64, m
 				page.extents[0] = page.extents[0].Part(from, journal.Uncut)
 			}
 			all, from = append(all, page.extents...), page.Hi
-			if size += len(page.extents)*entryBytes + page.inlineBytes; len(all) > mostExtents || size > mostBytes {
-				return errTooManyExtents
-			}
+			size += len(page.extents)*entryBytes + page.inlineBytes
 			if err := cc.cfg.checkPaged(size); err != nil {
 				return err
 			}
@@ -289,6 +301,10 @@ type extentPage struct {
 	journal.Range
 	extents     journal.Extents
 	inlineBytes int
+
+	// As in server.ExtentsReply. If followed is set, the range means nothing.
+	cursor         server.MoveCursor
+	followed, more bool
 }
 
 // askPage asks the leader for a page. It has at least the byte at q.From, whatever the leader makes of the other fields.
@@ -306,7 +322,11 @@ func (cc *contentCache) askPage(ctx context.Context, ino ids.Inode, epoch uint64
 	if err != nil {
 		return extentPage{}, err
 	}
-	page := extentPage{Range: journal.Range{Lo: q.From, Hi: journal.Uncut}, extents: r.Extents}
+	page := extentPage{Range: journal.Range{Lo: q.From, Hi: journal.Uncut}, extents: r.Extents,
+		more: r.More}
+	if q.Since != nil && r.Cursor != nil {
+		page.cursor, page.followed = *r.Cursor, r.Followed
+	}
 	for i := range r.Extents {
 		page.Lo, page.inlineBytes = min(page.Lo, r.Extents[i].Off), page.inlineBytes+len(r.Extents[i].Data)
 	}

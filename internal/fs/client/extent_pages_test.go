@@ -18,7 +18,6 @@ import (
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/kv"
 	"github.com/unum-os/unum/internal/fs/journal"
-	"github.com/unum-os/unum/internal/fs/lostfound"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/fs/vfs"
@@ -31,6 +30,7 @@ type meter struct {
 	port
 	release04    bool // the leader ignores the fields that release 0.4 lacks
 	pages, bytes atomic.Int64
+	extents      atomic.Int64 // in all pages
 }
 
 func (m *meter) Call(ctx context.Context, to ids.Node, method string, req any, data []byte, resp any) ([]byte, error) {
@@ -40,6 +40,9 @@ func (m *meter) Call(ctx context.Context, to ids.Node, method string, req any, d
 		}
 	}
 	data, err := m.port.Call(ctx, to, method, req, data, resp)
+	if r, ok := resp.(*server.ExtentsReply); ok && err == nil {
+		m.extents.Add(int64(len(r.Extents)))
+	}
 	if err == nil && resp != nil && method != server.MethodRenew && method != server.MethodRenewSet {
 		m.bytes.Add(int64(len(wire.MustMarshal(resp))))
 	}
@@ -183,6 +186,7 @@ func TestOverwriteDoesNotGrowWithExtents(t *testing.T) {
 		c, m := w.meteredClient(1)
 		fh := w.open(c, im.ino)
 		w.wantExtents(c, im, 0, extents)
+		w.caughtUp(c, im.ino)
 		overwrite := func(n int) {
 			for i := range n {
 				// Each splits two extents.
@@ -227,7 +231,7 @@ func TestPagesAgainstModel(t *testing.T) {
 		size := len(model)
 		isData := bytes.Repeat([]byte{1}, size)
 		c := w.clientAt(&meter{port: port{w.hub, 1}, release04: release04}, 1)
-		c.content.trimAt = 64 << 10
+		c.content.trimAt, c.content.keepUpTo = 64<<10, 1 // only this goroutine's requests may change the model
 		fh := w.open(c, im.ino)
 		change := func(near int) {
 			off := min(max(0, near+r.IntN(8000)-2000), size-1)
@@ -261,16 +265,12 @@ func TestPagesAgainstModel(t *testing.T) {
 			}
 			return nil
 		}))
-		in := c.inodes.get(im.ino)
 		for range 60 {
 			off := r.IntN(size)
 			if r.IntN(5) == 0 {
 				off = size - 1 - r.IntN(5000)
 			}
 			got := make([]byte, 1+r.IntN(min(size-off, 20_000)))
-			in.mu.Lock()
-			in.content.usePaging().tooLarge = true // only this goroutine's requests may change the model
-			in.mu.Unlock()
 			near.Store(int64(off))
 			_, err := c.Read(w.ctx, who, im.ino, fh, uint64(off), got)
 			near.Store(-1)
@@ -330,12 +330,13 @@ func (w *world) relocate(im image) {
 	w.sweep()
 }
 
-// A relocation makes a client fetch nothing of a large file. One failed read drops its outdated extents.
+// A relocation makes a client fetch nothing of a large file that it does not keep. One failed read drops its outdated extents.
 func TestRelocationOfLargeFile(t *testing.T) {
 	t.Parallel()
 	w, r := newWorld(t), rand.New(rand.NewPCG(1, 0))
 	im := w.newImage("f", maxWhole+1000, 128, 0)
 	c, m := w.meteredClient(1)
+	c.content.keepUpTo = 1
 	w.open(c, im.ino)
 	w.wantExtents(c, im, 0, im.extents)
 	m.take()
@@ -355,39 +356,6 @@ func TestRelocationOfLargeFile(t *testing.T) {
 	}
 	if _, n := m.take(); n > 100*4<<10 || w.b.gets.Load()-before != 101 {
 		t.Errorf("100 random reads fetched %d bytes of metadata and %d blocks", n, w.b.gets.Load()-before)
-	}
-}
-
-// Lost changes are saved with all extents of a file that was read only in part, unless it has very many.
-func TestLostChangesOfPartlyReadFile(t *testing.T) {
-	t.Parallel()
-	w := newWorld(t)
-	medium, large := w.newImage("medium", 8000, 256, 0), w.newImage("large", maxWhole+3000, 128, 0)
-	c := w.manualClient(1)
-	files := map[ids.Inode]lostfound.File{}
-	c.cfg.SetAside = func(_ lostfound.Rest, all []lostfound.File) {
-		for _, f := range all {
-			files[f.Attr.Ino] = f
-		}
-	}
-	for _, im := range []image{medium, large} {
-		fh := w.open(c, im.ino)
-		w.wantExtents(c, im, 5000, 1)
-		w.write(c, im.ino, fh, 0, []byte("lost"))
-	}
-	w.until(func() bool { return cached(c, medium.ino, (*journal.ExtentMap).Complete) })
-	s, _ := c.sess.Current()
-	c.sess.Lose(s.Epoch, "a test")
-	w.until(c.sess.Ready)
-	for _, im := range []image{medium, large} {
-		want := []byte("lost")
-		want = append(want, im.extent(0)[len(want):]...)
-		for i := 1; i < im.extents; i++ {
-			want = append(want, im.extent(i)...)
-		}
-		if f := files[im.ino]; f.Known != (im == medium) || w.rebuild(c, &f) != string(want) {
-			t.Errorf("%d extents: known is %v, or the content differs", im.extents, f.Known)
-		}
 	}
 }
 
@@ -419,6 +387,7 @@ func TestFoldSearchesLargeFile(t *testing.T) {
 	im := w.newImage("f", 2*maxWhole, 16, 0)
 	a, b := w.client(1), w.client(2)
 	a.flusher.foldBeyond(bound)
+	a.content.keepUpTo = 1 // or the background could load the file first
 	fh := w.open(a, im.ino)
 	for i := range 16 {
 		w.write(a, im.ino, fh, uint64(im.extents*im.each+i*piece), bytes.Repeat([]byte{byte(i)}, piece))

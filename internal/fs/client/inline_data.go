@@ -53,9 +53,8 @@ func (cc *contentCache) shedInline(in *inode, most int) {
 	case in.idle() && !c.loading():
 		in.dropContent()
 	case c.extents.InlineBytes() <= most:
-	case c.protected() && c.extents.Len() <= maxWhole: // lost changes need all extents, so they are replaced
-		c.usePaging().outdated = true
-		cc.incomplete.add(in)
+	case c.followed(): // lost changes need all extents, so they are replaced
+		cc.outdate(in)
 	default:
 		c.extents.ForgetInline()
 	}

@@ -77,6 +77,9 @@ func (c *Client) open(ctx context.Context, req vfs.Request, in *inode, flags uin
 	}
 	in.mu.Lock()
 	paged := in.hold.Pages.Paged()
+	if writes && !in.content.extents.Empty() {
+		c.content.keepExtents(in)
+	}
 	in.mu.Unlock()
 	if paged && flags&accMode != syscall.O_WRONLY && c.flusher.atimes.touch(in, flags) { // no read of these pages will be seen
 		if err := c.kernel.invalidate(in, -1, 0); err != nil {

@@ -6,7 +6,6 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/client/session"
-	"github.com/unum-os/unum/internal/fs/journal"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
 )
@@ -54,8 +53,8 @@ func (t *Tree) Bases(yield func(ids.BlockName) bool) error {
 			in.mu.Lock()
 			changing := in.hold.Mode() == server.Write || !in.changes.Pending.Empty() || !in.changes.Flushing.Empty() || in.changes.Late != nil
 			if changing && in.content.protected() {
-				for e := range in.content.extents.Range(0, journal.Uncut) {
-					if e.Block != nil && !yield(*e.Block) {
+				for b := range in.content.extents.Blocks() {
+					if !yield(b) {
 						break
 					}
 				}

@@ -111,6 +111,8 @@ func (fw *fileWriter) change(ctx context.Context, req vfs.Request, in *inode, n 
 	if err = fw.backlog.changeFile(req, author, in, f); err != nil {
 		in.hold.Done()
 		in.changed()
+	} else if p := in.changes.Pending; p != nil && p.Grown && (!in.content.extents.Empty() || min(in.attr.Alloc, p.Cut) > keptUnread) {
+		fw.content.keepExtents(in)
 	}
 	if req.InProcess { // the kernel has not seen this change, so it must adopt the next attributes
 		in.kernel.sized, in.kernel.rights, in.kernel.keeps = false, rights{}, 0

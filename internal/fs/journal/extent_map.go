@@ -2,6 +2,7 @@ package journal
 
 import (
 	"iter"
+	"maps"
 	"slices"
 
 	"github.com/google/btree"
@@ -13,8 +14,12 @@ import (
 const (
 	// maxListed is how many extents an ExtentMap keeps in a slice. Most files have one, and a tree costs more.
 	maxListed = 64
-	// entryMemory is what a tree needs for an entry and its block's name, in bytes, if its nodes are half full.
-	entryMemory = 144
+	// entryMemory is what a tree needs for an entry, in bytes, if its nodes are half full.
+	entryMemory = 80
+	// payloadMemory is what it needs for each block or piece of inline data, apart from the data.
+	payloadMemory = 144
+	// BlockMemory is what Memory counts for an extent that has a block to itself.
+	BlockMemory = entryMemory + payloadMemory
 	// treeDegree gives nodes of 16 to 32 entries.
 	treeDegree = 16
 )
@@ -52,6 +57,20 @@ func (m *ExtentMap) NamesBlocks() bool {
 	return m.tree.blocks > 0
 }
 
+// Blocks yields the blocks of the known extents, in no order. Its time does not grow with the extents in a block.
+func (m *ExtentMap) Blocks() iter.Seq[ids.BlockName] {
+	if m.tree != nil {
+		return maps.Keys(m.tree.named)
+	}
+	return func(yield func(ids.BlockName) bool) {
+		for _, e := range m.list {
+			if e.Block != nil && !yield(*e.Block) {
+				return
+			}
+		}
+	}
+}
+
 // InlineBytes returns the size of the known inline data.
 func (m *ExtentMap) InlineBytes() (n int) {
 	if m.tree != nil {
@@ -68,7 +87,7 @@ func (m *ExtentMap) Memory() int {
 	if m.tree == nil {
 		return 0
 	}
-	return (m.tree.entries.Len()-m.tree.inline.Len())*entryMemory + m.tree.inlineMemory()
+	return (m.tree.entries.Len()-m.tree.inline.Len())*entryMemory + len(m.tree.named)*payloadMemory + m.tree.inlineMemory()
 }
 
 // KnownUntil returns the first offset in [lo, hi) that is not known, or hi.
@@ -189,15 +208,21 @@ func (m *ExtentMap) Apply(ops []meta.Op) {
 			m.Fill(r.Lo, r.Hi, nil)
 		}
 		for _, e := range ops[i].Extents {
-			switch {
-			case e.Hole():
-				m.Fill(e.Off, e.End(), nil)
-			case m.listed:
-				m.Set(m.list.with(e))
-			default:
-				m.tree.fill(e.Off, e.End(), Extents{e})
-			}
+			m.Put(e)
 		}
+	}
+}
+
+// Put makes an extent known, in place of what it overlaps. An empty map stays empty.
+func (m *ExtentMap) Put(e meta.Extent) {
+	switch {
+	case m.Empty():
+	case e.Hole():
+		m.Fill(e.Off, e.End(), nil)
+	case m.listed:
+		m.Set(m.list.with(e))
+	default:
+		m.tree.fill(e.Off, e.End(), Extents{e})
 	}
 }
 
@@ -206,7 +231,7 @@ func (m *ExtentMap) ForgetBlocks() {
 	inline := m.Inline()
 	*m = ExtentMap{tree: newExtentTree()}
 	for _, e := range inline {
-		m.tree.insert(entryOf(e))
+		m.tree.insert(m.tree.entryOf(e))
 	}
 }
 
@@ -218,7 +243,7 @@ func (m *ExtentMap) ForgetInline() {
 		m.tree.fill(0, Uncut, list)
 	}
 	for _, e := range m.Inline() {
-		m.tree.delete(entryOf(e))
+		m.tree.delete(m.tree.entryOf(e))
 	}
 }
 
@@ -235,7 +260,7 @@ func (m *ExtentMap) Trim(limit int, keep []Range) {
 		t.hand = e.hi
 		if i := slices.IndexFunc(keep, func(r Range) bool { return r.Lo < e.hi && e.lo < r.Hi }); i >= 0 {
 			t.hand = max(e.hi, keep[i].Hi)
-		} else if e.data == nil || t.inlineMemory() > limit/2 {
+		} else if !e.inline() || t.inlineMemory() > limit/2 {
 			t.delete(e)
 		}
 	}
@@ -243,32 +268,58 @@ func (m *ExtentMap) Trim(limit int, keep []Range) {
 
 // entry is an extent or a hole. Unlike an extent, a hole may be longer than 4 GiB.
 type entry struct {
-	lo, hi uint64
-	data   []byte
-	block  *ids.BlockName
-	from   uint32
+	lo, hi   uint64
+	from     uint32
+	*payload // nil for a hole
 }
 
-func entryOf(e meta.Extent) entry { return entry{e.Off, e.End(), e.Data, e.Block, e.From} }
+// payload is a piece of inline data, or else a block. All entries in a block share one.
+type payload struct {
+	data    []byte
+	block   ids.BlockName
+	entries int // in the block
+}
 
-func (e entry) hole() bool { return e.data == nil && e.block == nil }
+// entryOf returns the entry for an extent that is no hole.
+func (t *extentTree) entryOf(e meta.Extent) entry {
+	if e.Block == nil {
+		return entry{e.Off, e.End(), 0, &payload{data: e.Data}}
+	}
+	p := t.named[*e.Block]
+	if p == nil {
+		p = &payload{block: *e.Block}
+	}
+	return entry{e.Off, e.End(), e.From, p}
+}
+
+func (e entry) hole() bool { return e.payload == nil }
+
+func (e entry) inline() bool { return !e.hole() && e.data != nil }
 
 func (e entry) extent() meta.Extent {
-	return meta.Extent{Off: e.lo, Len: uint32(e.hi - e.lo), Data: e.data, Block: e.block, From: e.from}
+	x := meta.Extent{Off: e.lo, Len: uint32(e.hi - e.lo), Data: e.data, From: e.from}
+	if e.data == nil {
+		x.Block = &e.block
+	}
+	return x
 }
 
 // part returns the part [lo, hi) of e, which must lie within it.
 func (e entry) part(lo, hi uint64) entry {
-	if e.hole() {
+	switch {
+	case e.hole():
 		return entry{lo: lo, hi: hi}
+	case e.inline():
+		return entry{lo, hi, 0, &payload{data: e.extent().Part(lo, hi).Data}}
 	}
-	return entryOf(e.extent().Part(lo, hi))
+	return entry{lo, hi, e.from + uint32(lo-e.lo), e.payload}
 }
 
 // extentTree has entries that do not overlap. What lies between them is unknown.
 type extentTree struct {
 	entries *btree.BTreeG[entry]
 	inline  *btree.BTreeG[entry] // those with data
+	named   map[ids.BlockName]*payload
 
 	known       uint64 // the bytes that the entries cover
 	blocks      int    // entries with a block
@@ -279,10 +330,12 @@ type extentTree struct {
 func newExtentTree() *extentTree {
 	// Ordering by the end lets one descent find the first entry that reaches an offset.
 	less := func(a, b entry) bool { return a.hi < b.hi }
-	return &extentTree{entries: btree.NewG(treeDegree, less), inline: btree.NewG(treeDegree, less)}
+	return &extentTree{entries: btree.NewG(treeDegree, less), inline: btree.NewG(treeDegree, less), named: map[ids.BlockName]*payload{}}
 }
 
-func (t *extentTree) inlineMemory() int { return 2*entryMemory*t.inline.Len() + t.inlineBytes }
+func (t *extentTree) inlineMemory() int {
+	return (2*entryMemory+payloadMemory)*t.inline.Len() + t.inlineBytes
+}
 
 // within yields the entries that reach into [lo, hi). t may be nil.
 func (t *extentTree) within(lo, hi uint64) iter.Seq[entry] {
@@ -304,6 +357,10 @@ func (t *extentTree) first(off uint64) (entry, bool) {
 // fill replaces the entries of [lo, hi).
 func (t *extentTree) fill(lo, hi uint64, extents Extents) {
 	for _, e := range slices.Collect(t.within(lo, hi)) {
+		if len(extents) == 1 && e.lo == lo && e.hi == hi && extents[0].Off == lo && extents[0].End() == hi {
+			t.uncount(e) // the insertion replaces it, which spares the tree a rebalancing
+			break
+		}
 		t.delete(e)
 		if e.lo < lo {
 			t.insert(e.part(e.lo, lo))
@@ -316,7 +373,7 @@ func (t *extentTree) fill(lo, hi uint64, extents Extents) {
 		if lo < e.Off {
 			t.insert(entry{lo: lo, hi: e.Off})
 		}
-		t.insert(entryOf(e))
+		t.insert(t.entryOf(e))
 		lo = e.End()
 	}
 	if lo < hi {
@@ -327,21 +384,32 @@ func (t *extentTree) fill(lo, hi uint64, extents Extents) {
 func (t *extentTree) insert(e entry) {
 	t.entries.ReplaceOrInsert(e)
 	t.known += e.hi - e.lo
-	if e.block != nil {
-		t.blocks++
-	} else if e.data != nil {
+	if e.inline() {
 		t.inline.ReplaceOrInsert(e)
 		t.inlineBytes += len(e.data)
+	} else if !e.hole() {
+		t.blocks++
+		if e.entries++; e.entries == 1 {
+			t.named[e.block] = e.payload
+		}
 	}
 }
 
 func (t *extentTree) delete(e entry) {
 	t.entries.Delete(e)
+	t.uncount(e)
+}
+
+// uncount is delete for everything but t.entries.
+func (t *extentTree) uncount(e entry) {
 	t.known -= e.hi - e.lo
-	if e.block != nil {
-		t.blocks--
-	} else if e.data != nil {
+	if e.inline() {
 		t.inline.Delete(e)
 		t.inlineBytes -= len(e.data)
+	} else if !e.hole() {
+		t.blocks--
+		if e.entries--; e.entries == 0 {
+			delete(t.named, e.block)
+		}
 	}
 }

@@ -2,6 +2,7 @@ package journal
 
 import (
 	"bytes"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"testing"
@@ -12,7 +13,7 @@ import (
 
 // source says where one byte of a file is. The zero value is a hole.
 type source struct {
-	block  *ids.BlockName
+	block  byte // the first of its name, which is not 0
 	from   uint32
 	inline bool
 	value  byte
@@ -21,7 +22,7 @@ type source struct {
 func sourceAt(e meta.Extent, off uint64) source {
 	switch {
 	case e.Block != nil:
-		return source{block: e.Block, from: e.From + uint32(off-e.Off)}
+		return source{block: e.Block[0], from: e.From + uint32(off-e.Off)}
 	case e.Data != nil:
 		return source{inline: true, value: e.Data[off-e.Off]}
 	}
@@ -40,12 +41,12 @@ func (f *plainFile) page(lo, hi uint64) (out Extents) {
 		s, n := f.bytes[off], len(out)
 		switch {
 		case s == source{}:
-		case n > 0 && out[n-1].End() == off && s.block != nil && s == sourceAt(out[n-1], out[n-1].Off).plus(out[n-1].Len):
+		case n > 0 && out[n-1].End() == off && s.block != 0 && s == sourceAt(out[n-1], out[n-1].Off).plus(out[n-1].Len):
 			out[n-1].Len++
 		case s.inline:
 			out = append(out, meta.Extent{Off: off, Len: 1, Data: []byte{s.value}})
 		default:
-			out = append(out, meta.Extent{Off: off, Len: 1, Block: s.block, From: s.from})
+			out = append(out, meta.Extent{Off: off, Len: 1, Block: &ids.BlockName{s.block}, From: s.from})
 		}
 	}
 	return out
@@ -80,12 +81,24 @@ func (f *plainFile) check(t *testing.T, m *ExtentMap, r *rand.Rand) {
 	}
 	same := func(a, b Extents) bool {
 		return slices.EqualFunc(a, b, func(a, b meta.Extent) bool {
-			return a.Off == b.Off && a.Len == b.Len && a.Block == b.Block && a.From == b.From && bytes.Equal(a.Data, b.Data)
+			return a.Off == b.Off && a.Len == b.Len && sourceAt(a, a.Off) == sourceAt(b, b.Off) && bytes.Equal(a.Data, b.Data)
 		})
 	}
 	if m.Complete() == slices.Contains(f.known, false) || m.Len() != len(all) || m.InlineBytes() != inline ||
 		!same(m.Inline(), all.Inside()) || m.NamesBlocks() != (len(all.Inside()) < len(all)) {
 		t.Fatalf("complete: %v, %d of %d extents, %d of %d bytes inline", m.Complete(), m.Len(), len(all), m.InlineBytes(), inline)
+	}
+	named, yielded := map[ids.BlockName]bool{}, map[ids.BlockName]bool{}
+	for _, e := range all {
+		if e.Block != nil {
+			named[*e.Block] = true
+		}
+	}
+	for b := range m.Blocks() {
+		yielded[b] = true
+	}
+	if !maps.Equal(named, yielded) {
+		t.Fatalf("the extents name %d blocks, and the map %d", len(named), len(yielded))
 	}
 	lo := r.Uint64N(size)
 	hi := lo + r.Uint64N(size-lo)
@@ -124,7 +137,7 @@ func TestExtentMapAgainstModel(t *testing.T) {
 			op, e := meta.Op{Kind: meta.OpWrite}, meta.Extent{Off: off, Len: uint32(n)}
 			switch k := r.IntN(100); {
 			case k < 55:
-				e.Block, e.From = new(ids.BlockName), r.Uint32N(100)
+				e.Block, e.From = &ids.BlockName{1 + byte(r.IntN(50))}, r.Uint32N(100)
 			case k < 90:
 				for range n {
 					e.Data = append(e.Data, byte(r.Uint32()))
@@ -179,7 +192,7 @@ func TestExtentMapAgainstModel(t *testing.T) {
 					}
 				}
 			case k < 97:
-				keep, limit := Range{100, 110}, 60*entryMemory
+				keep, limit := Range{100, 110}, 100*entryMemory
 				m.Trim(limit, []Range{keep})
 				if m.Memory() > limit {
 					t.Fatalf("seed %d: %d bytes remain", seed, m.Memory())
@@ -221,7 +234,7 @@ func TestTrimSparesInlineExtents(t *testing.T) {
 	if m.Trim(0, []Range{{0, Uncut}}); !m.Complete() {
 		t.Error("a range was not kept")
 	}
-	if m.Trim(50*entryMemory, nil); m.Memory() > 50*entryMemory || m.InlineBytes() != 10 {
+	if m.Trim(100*entryMemory, nil); m.Memory() > 100*entryMemory || m.InlineBytes() != 10 {
 		t.Errorf("%d bytes remain, with %d inline", m.Memory(), m.InlineBytes())
 	}
 	if m.Trim(0, nil); m.Memory() != 0 {

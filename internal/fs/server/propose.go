@@ -21,6 +21,7 @@ type proposer struct {
 	fences     *fencer
 	upkeep     *upkeep
 	clientNode func(ids.Node) *clientNode
+	moves      moveLog
 }
 
 // propose commits one command and returns its results. If the tenure ends meanwhile, the error is the cause of that,
@@ -64,6 +65,7 @@ func (p *proposer) replicate(ctx context.Context, c *meta.Command) (*meta.Result
 			err = context.Cause(p.ctx)
 		}
 		if err != nil {
+			p.moves.doubt(c)
 			if p.upkeep.inline.doubt(); ctx.Err() != nil {
 				p.upkeep.wakeAfterBarrier()
 			}
@@ -71,6 +73,7 @@ func (p *proposer) replicate(ctx context.Context, c *meta.Command) (*meta.Result
 		}
 		r, ok := res.(*meta.Results)
 		if ok {
+			p.moves.record(c)
 			p.upkeep.observe(r)
 		}
 		switch {

@@ -252,6 +252,14 @@ type ExtentsRequest struct {
 	From uint64    `cbor:"4,keyasint,omitempty"`
 	To   uint64    `cbor:"5,keyasint,omitempty"`
 	Size uint32    `cbor:"6,keyasint,omitempty"`
+	// Since asks for the extents that the leader has moved after a cursor instead. A leader that cannot tell sends the page.
+	Since *MoveCursor `cbor:"7,keyasint,omitempty"`
+}
+
+// MoveCursor is a position in a leader's list of the content that it has moved. The zero value is in no list.
+type MoveCursor struct {
+	Log  uint64 `cbor:"1,keyasint,omitempty"`
+	Next uint64 `cbor:"2,keyasint,omitempty"`
 }
 
 // ExtentsReply gives them, or a symbolic link's target.
@@ -259,6 +267,10 @@ type ExtentsReply struct {
 	Extents []meta.Extent `cbor:"1,keyasint,omitempty"`
 	More    bool          `cbor:"2,keyasint,omitempty"`
 	Target  string        `cbor:"3,keyasint,omitempty"`
+	// Cursor is the next request's Since, if this one had any.
+	Cursor *MoveCursor `cbor:"4,keyasint,omitempty"`
+	// Followed says that Extents is no page, but has the current extents of the moved ranges, unsorted and with repetitions.
+	Followed bool `cbor:"5,keyasint,omitempty"`
 }
 
 // XattrsRequest asks for all extended attributes of an inode.

@@ -214,7 +214,8 @@ func (s *Server) extents(ctx context.Context, from ids.Node, q *ExtentsRequest) 
 		t, err := s.cfg.State.readlink(q.Ino)
 		return ExtentsReply{Target: t}, err
 	}
-	return read(s.cfg.State, func(v meta.View) (ExtentsReply, error) { return q.page(v, extentPage) })
+	moves := l.proposer.moves.since(q.Since)
+	return read(s.cfg.State, func(v meta.View) (ExtentsReply, error) { return moves.answer(q, v, extentPage) })
 }
 
 func (s *Server) xattrs(ctx context.Context, from ids.Node, q *XattrsRequest) (XattrsReply, error) {

@@ -166,6 +166,7 @@ func (r *request) attrs(ctx context.Context, q *AttrsRequest) (reply AttrsReply,
 }
 
 func (r *request) extents(ctx context.Context, q *ExtentsRequest) (reply ExtentsReply, err error) {
+	moves := r.l.proposer.moves.since(q.Since)
 	err = r.view(ctx, func(v *userView) error {
 		a, err := v.access(q.Ino, meta.MayRead)
 		switch {
@@ -173,11 +174,11 @@ func (r *request) extents(ctx context.Context, q *ExtentsRequest) (reply Extents
 		case a.Mode&syscall.S_IFMT == syscall.S_IFLNK:
 			reply.Target, err = v.Readlink(q.Ino)
 		default:
-			reply, err = q.page(v.View, clientExtentPage)
+			reply, err = moves.answer(q, v.View, clientExtentPage)
 		}
 		return err
 	})
-	r.chargeItems(len(reply.Extents))
+	r.chargeItems(max(len(reply.Extents), min(len(moves.ranges), maxExtents))) // a hole costs a search too
 	r.hideBlocks(reply.Extents)
 	return reply, err
 }
