@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/notify"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/fs/client/authors"
 	"github.com/unum-os/unum/internal/fs/client/session"
@@ -54,10 +55,10 @@ type backlog struct {
 	limit atomic.Int64 // of bytes, above which writers flush
 	cost  atomic.Int64 // the size of the pending changes in a log entry, without content
 
-	uncut    atomic.Int64 // by how much bytes has grown since the last cut
-	reserved atomic.Int64 // what the writes in progress may add to that; see fileWriter.paced
-	stored   atomic.Int64 // bytes of blocks, ever
-	room     broadcast    // wakes the writers that are held back
+	uncut    atomic.Int64     // by how much bytes has grown since the last cut
+	reserved atomic.Int64     // what the writes in progress may add to that; see fileWriter.paced
+	stored   atomic.Int64     // bytes of blocks, ever
+	room     notify.Broadcast // wakes the writers that are held back
 
 	// namesDue asks for the flush of the oldest pending name change. With a timer for each batch, those of flushed
 	// batches would cut the later ones ever smaller.
@@ -283,7 +284,7 @@ func (bl *backlog) takeBatch() (b batch) {
 	defer bl.cut.Unlock()
 	b.End, b.began = bl.log.Cut(), bl.mark()
 	bl.uncut.Store(0)
-	bl.room.signal()
+	bl.room.Notify()
 	bl.ledger.Cut()
 	bl.mu.Lock()
 	names, files := bl.journal.Cut()

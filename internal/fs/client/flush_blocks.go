@@ -110,7 +110,7 @@ func (fl *flusher) runUpload(s session.State, in *inode, b *journal.Block, u *up
 	defer stop()
 	err := fl.slots.acquire(ctx)
 	fl.queuedAhead.Add(-1)
-	fl.backlog.room.signal()
+	fl.backlog.room.Notify()
 	if err != nil {
 		return
 	}

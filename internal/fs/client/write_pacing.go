@@ -66,7 +66,7 @@ func (fw *fileWriter) overfills(ino ids.Inode, others, more int64) bool {
 func (fw *fileWriter) paced(ctx context.Context, in *inode, n int, attempt func(admit func() error) error) error {
 	for {
 		var reserved int64 // keeps concurrent writers from all taking the same room
-		news := fw.backlog.room.news()
+		news := fw.backlog.room.Wait()
 		err := attempt(func() error {
 			reserved = int64(n)
 			others := fw.backlog.reserved.Add(reserved) - reserved
@@ -94,7 +94,7 @@ func (fw *fileWriter) awaitStoring(ctx context.Context, off uint64, n int) error
 	}
 	defer fw.flusher.progress.Extend(ctx)()
 	for {
-		news := fw.backlog.room.news()
+		news := fw.backlog.room.Wait()
 		if fw.flusher.queuedAhead.Load() == 0 || !fw.sess.Alive() { // a recovery may be waiting for the write's pages
 			return nil
 		}
@@ -115,29 +115,4 @@ func holdBack(ctx context.Context, news <-chan struct{}) error {
 		return opctx.Err(ctx, stillFlushing)
 	}
 	return nil
-}
-
-// broadcast wakes all its waiters. The zero value is ready.
-type broadcast struct {
-	mu   sync.Mutex // a leaf
-	wake chan struct{}
-}
-
-// news returns a channel that the next signal closes.
-func (b *broadcast) news() <-chan struct{} {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.wake == nil {
-		b.wake = make(chan struct{})
-	}
-	return b.wake
-}
-
-func (b *broadcast) signal() {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.wake != nil {
-		close(b.wake)
-		b.wake = nil
-	}
 }
