@@ -177,10 +177,6 @@ func (s *striped) converge() {
 
 // inBubble runs a test with a simulated clock, so sleeping takes no time.
 func inBubble(t *testing.T, nodes int, test func(*testing.T, *striped)) {
-	// The shared compressor and decompressor make their channels at the first use, which must be outside a bubble.
-	p, name := erasure.NewPayload(twoOne.Form(true), make([]byte, 999)), ids.BlockName{}
-	shards, _ := erasure.Parse(name, append(p.Shard(name, 0), p.Shard(name, 1)...))
-	erasure.Decode(shards, nil)
 	synctest.Test(t, func(t *testing.T) { test(t, newStriped(t, nodes)) })
 }
 
