@@ -12,12 +12,17 @@ import (
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/client/session"
+	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
 // othersWait is how long an fsync waits for the pending changes of other volumes. They should become durable too,
 // but a volume without a leader must not block the others.
 const othersWait = time.Second
+
+// inheritedWait replaces othersWait for the barrier of a killed process. That process has often led the volume, so an
+// election precedes the flush. It is shorter than the leader's patience with a recall.
+const inheritedWait = 3 * time.Second
 
 // Fsync makes everything this node did so far durable, in all volumes. Only for a program's regular file that is
 // durable already, it returns at once and merely orders the volumes. Callers in this process always get the former.
@@ -63,7 +68,8 @@ func (t *Tree) fsyncDurable(c *Client, req vfs.Request, ino ids.Inode, fh uint64
 	// Two volumes cannot each commit before the other's later changes.
 	done = len(dirty) == 0 || len(dirty) == 1 && !dirty[0].backlog.movesDirectory()
 	if done && len(dirty) == 1 {
-		order.first.Store(&barrier{dirty[0].flusher})
+		order.saved[barrierGroup].Store(uint64(dirty[0].cfg.Group))
+		order.first.Store(&barrier{dirty[0].flusher, othersWait})
 		dirty[0].backlog.hurry()
 	}
 	order.mu.Unlock()
@@ -78,27 +84,60 @@ func (t *Tree) fsyncDurable(c *Client, req vfs.Request, ino ids.Inode, fh uint64
 type volumeOrder struct {
 	mu    sync.Mutex // serializes those fsyncs; it precedes Tree.mu and backlog.mu
 	first atomic.Pointer[barrier]
+	// saved tells the next process the volume of the latest barrier. It is never cleared, because a needless barrier
+	// only delays the other volumes once.
+	saved *fusefs.Slot
+}
+
+// The words of volumeOrder.saved, from the second on.
+const (
+	barrierRemote = 1 // 1 in the Tree of other sites' volumes, which shares the memory
+	barrierGroup  = 2 // of the volume that must commit first; 0 before any barrier
+)
+
+// restoreOrder raises the previous process's barrier again. It follows restore, and precedes any flush.
+func (t *Tree) restoreOrder() {
+	order, remote := &t.cfg.totals.order, uint64(0)
+	if t.cfg.Remote {
+		remote = 1
+	}
+	for s := range t.cfg.Memory.Slots() {
+		if s[0].Load() == fusefs.SlotBarrier && s[barrierRemote].Load() == remote {
+			order.saved = s
+		}
+	}
+	if order.saved == nil {
+		order.saved = t.cfg.Memory.Take(fusefs.SlotBarrier, remote)
+	}
+	for _, c := range t.unsettled(nil) {
+		if uint64(c.cfg.Group) == order.saved[barrierGroup].Load() {
+			order.first.Store(&barrier{c.flusher, inheritedWait})
+		}
+	}
 }
 
 // barrier stands until a flusher has committed a batch that it has cut later.
-type barrier struct{ flusher *flusher }
+type barrier struct {
+	flusher *flusher
+	wait    time.Duration
+}
 
 // awaitBarrier precedes each change that fl's client sends to its leader. Like the fsync that it completes, it waits
-// at most othersWait.
+// only briefly.
 func (fl *flusher) awaitBarrier(ctx context.Context) {
 	first := &fl.cfg.totals.order.first
 	b := first.Load()
 	if b == nil || b.flusher == fl {
 		return
 	}
-	flushOthers(ctx, fl.cfg, func(ctx context.Context) error { return b.flusher.settle(ctx, vfs.Request{}) })()
+	flushOthers(ctx, fl.cfg, b.wait, func(ctx context.Context) error { return b.flusher.settle(ctx, vfs.Request{}) })()
 	first.CompareAndSwap(b, nil)
 }
 
-// flushOthers starts flush, and returns a function that waits for it until othersWait has passed. A flush that has begun
+// flushOthers starts flush, and returns a function that waits for it until limit has passed. A flush that has begun
 // continues after that. If it fails, the changes stay pending, and their own fsync reports the error.
-func flushOthers(ctx context.Context, cfg *Config, flush func(context.Context) error) (wait func()) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), othersWait)
+func flushOthers(ctx context.Context, cfg *Config, limit time.Duration, flush func(context.Context) error) (wait func()) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), limit)
 	done := make(chan error, 1)
 	go func() { done <- flush(ctx) }()
 	return func() {
@@ -126,7 +165,7 @@ func (t *Tree) fsyncAll(ctx context.Context, req vfs.Request, c *Client, ino ids
 	var elsewhere atomic.Uint64
 	wait := func() {}
 	if others := t.syncedWith(c); len(others) > 0 {
-		wait = flushOthers(ctx, &t.cfg, func(ctx context.Context) error {
+		wait = flushOthers(ctx, &t.cfg, othersWait, func(ctx context.Context) error {
 			failed := make([]error, len(others))
 			var wg sync.WaitGroup
 			for i, o := range others {

@@ -313,6 +313,56 @@ func TestFsyncOfADurableFileOrdersVolumes(t *testing.T) {
 	}
 }
 
+// That order outlives the daemon, and also a successor that is killed before it has flushed.
+func TestOrderOfVolumesSurvivesAKill(t *testing.T) {
+	const v = ids.Volume(3)
+	for _, x := range []struct {
+		first, second ids.Volume
+		renames       bool // the successor replays that unasked
+		kills         int
+	}{{0, v, false, 1}, {v, 0, false, 2}, {0, v, true, 2}, {v, 0, true, 1}} {
+		t.Run(fmt.Sprint(x), func(t *testing.T) {
+			w := newWoods(t, v)
+			l := w.first(2)
+			stopFlushers := func() {
+				for _, v := range []ids.Volume{0, v} {
+					c, err := l.clientOf(w.ctx, v)
+					w.ok(err)
+					c.flusher.manual.Store(true)
+				}
+			}
+			stopFlushers()
+			dir := x.second.Root()
+			earlier, later := w.durableFile(l.Tree, x.first.Root(), "earlier"), w.durableFile(l.Tree, dir, "later")
+			w.ok(later.write(0, []byte("x"))) // an older barrier stands the other way round
+			w.ok(earlier.sync())
+			w.ok(l.Settle(w.ctx))
+
+			w.ok(earlier.write(0, []byte("x")))
+			w.ok(later.sync())
+			if w.ok(later.write(1, []byte("x"))); x.renames {
+				w.ok(l.Rename(w.ctx, who, dir, "later", dir, "renamed", 0))
+			}
+			if earlier.committedSize(w.stateOf(x.first)) != 0 {
+				t.Fatal("the earlier change is not pending")
+			}
+			for range x.kills {
+				l = w.born(2, w.kill(l))
+			}
+			stopFlushers()
+			l.SetKernel(kern{func(ids.Inode) {}})
+			go l.Run(w.ctx)
+			if !x.renames {
+				w.ok(l.SettleVolume(w.ctx, x.second))
+			}
+			w.until(func() bool { return later.committedSize(w.stateOf(x.second)) == 2 })
+			if earlier.committedSize(w.stateOf(x.first)) != 1 {
+				t.Error("a change has overtaken an earlier one in another volume")
+			}
+		})
+	}
+}
+
 func (b *blocks) count() (n int) {
 	b.m.Range(func(any, any) bool { n++; return true })
 	return n

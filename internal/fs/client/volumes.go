@@ -55,6 +55,7 @@ func NewTree(cfg Config, find func(ctx context.Context, v ids.Volume) error) *Tr
 	cfg.totals = &cacheTotals{}
 	t := &Tree{cfg: cfg, find: find, count: newCounts(), active: map[*Client]context.CancelFunc{}}
 	cfg.authors.Restore(lastLoss(cfg.Memory, cfg.Remote), t.restore)
+	t.restoreOrder()
 	cfg.authors.Doubt(cfg.Lost)
 	if t.root = t.at(ids.RootInode); t.root == nil {
 		if t.root = t.newClient(0, nil); cfg.Remote {

@@ -90,6 +90,7 @@ const (
 	SlotAliases = 3 // the first of four kinds that belong to package sessionfs
 	SlotRemote  = 7 // the number by which another site's volume is shown (package sitefs)
 	SlotWriter  = 8 // a job that has changed such a volume
+	SlotBarrier = 9 // the volume that must commit before the others (package client)
 	SlotOthers  = 16
 )
 
