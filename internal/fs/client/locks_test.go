@@ -47,6 +47,33 @@ func TestFlockIsFreeAfterClose(t *testing.T) {
 	}
 }
 
+// The leader grants an flock, but the request fails because the reply is lost. The kernel may then close the file without
+// mentioning the lock.
+func TestFailedFlockEndsWithItsFile(t *testing.T) {
+	w := newWorld(t)
+	a, b := w.client(1), w.client(2)
+	ino, fh := w.file(a, "f")
+	other := w.open(b, ino)
+	lock := meta.Lock{Kind: meta.LockFlock, Owner: 1, Type: syscall.F_WRLCK}
+	w.hub.late.Store(new(func(_ ids.Node, method string) error {
+		if method != server.MethodLock {
+			return nil
+		}
+		w.hub.late.Store(nil)
+		return errs.IO.Err()
+	}))
+	if err := a.SetLock(w.ctx, who, ino, fh, lock, false); !errs.Has(err, errs.IO) {
+		t.Fatalf("without a reply: %v", err)
+	}
+	if err := b.SetLock(w.ctx, who, ino, other, lock, false); !errs.Has(err, errs.LockHeld) {
+		t.Fatalf("the leader has not granted the lock: %v", err)
+	}
+	a.Release(ino, fh, 0, false)
+	in := a.inodes.get(ino)
+	w.until(func() bool { in.mu.Lock(); defer in.mu.Unlock(); return !in.locks.Releasing() })
+	w.ok(b.SetLock(w.ctx, who, ino, other, lock, false))
+}
+
 // Release stalls after it has removed the handle, for longer than the kernel may take to call it.
 func TestFlockWaitsForASlowRelease(t *testing.T) {
 	t.Parallel()

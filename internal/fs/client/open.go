@@ -221,14 +221,22 @@ func (lh *leaseHolder) closeInode(in *inode, writer bool, slot *fusefs.Slot) {
 // Release ends a handle.
 func (c *Client) Release(ino ids.Inode, fh, owner uint64, flocked bool) {
 	c.backlog.attributeClose(c.handles.get(fh))
-	if h := c.handles.get(fh); h != nil && flocked {
-		defer c.locks.BeginRelease(lockable{h.in})()
+	flocker := owner
+	if h := c.handles.get(fh); h != nil {
+		if !flocked { // the newest kernels omit the flag if the request has failed, but the leader may have granted it
+			h.in.mu.Lock()
+			flocker, flocked = h.locks.Flocker()
+			h.in.mu.Unlock()
+		}
+		if flocked {
+			defer c.locks.BeginRelease(lockable{h.in})()
+		}
 	}
 	h := c.handles.remove(fh)
 	if h == nil {
 		return
 	}
-	c.locks.Release(lockable{h.in}, fh, owner, flocked, h.close) // after close, the next process ignores a repeated release
+	c.locks.Release(lockable{h.in}, fh, flocker, flocked, h.close) // after close, the next process ignores a repeated release
 	local := h.slot[handleFlags].Load()&handleInProcess == 0
 	if h.writes() && (local || owner != change.Transient) && h.check() == nil { // otherwise the file may be incomplete
 		h.in.mu.Lock()
