@@ -260,6 +260,11 @@ func linReadWorker(args []string) int {
 		w.do(&op)
 	}
 	for e := range *epochs {
+		// No operation has begun in an epoch that a paused machine has skipped, or that began after the load had ended.
+		if err := w.prepare(int64(e)); err != nil {
+			fmt.Fprintln(os.Stderr, err)
+			return 1
+		}
 		for i := range linRegisters {
 			read(fmt.Sprintf("e%d/r%d", e, i), linRead, 0)
 		}
