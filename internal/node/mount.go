@@ -19,6 +19,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/hostfs"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/rootmode"
 	"github.com/unum-os/unum/internal/fs/router"
 	"github.com/unum-os/unum/internal/fs/sessionfs"
 	"github.com/unum-os/unum/internal/fs/sessionfs/copies"
@@ -109,7 +110,8 @@ func (t *mountParts) open(undo *cleanup, status procfs.Config) (err error) {
 	if err != nil {
 		return err
 	}
-	t.fuse = fusefs.New(fusefs.Config{Dir: t.cfg.Mount, Tree: t.sockets.Layer(f.people.Local(t.sessions)), Log: t.log("fusefs"), Guard: true, Keep: f.kept,
+	shown := rootmode.New(t.sockets.Layer(f.people.Local(t.sessions)), f.tree.Ready)
+	t.fuse = fusefs.New(fusefs.Config{Dir: t.cfg.Mount, Tree: shown, Log: t.log("fusefs"), Guard: true, Keep: f.kept,
 		Device: fusefs.TreeDevice, Passthrough: true, Patience: t.catalog.Patience})
 
 	kernel := t.sessions.Attach(t.fuse)
@@ -169,7 +171,7 @@ func (t *mountParts) run(ctx context.Context) error {
 	}
 	if t.founds { // before any program can change it
 		if err := t.prepareRoot(ctx); err != nil && ctx.Err() == nil {
-			t.cfg.Log.Warn("the root directory keeps mode 0755, with which paths may be slower for ordinary users", "err", err)
+			t.cfg.Log.Warn("cannot mark the root directory, so paths may be slower for ordinary users", "err", err)
 		}
 	}
 	if !t.fs.kept.Inherited() {
@@ -194,9 +196,9 @@ func (t *mountParts) run(ctx context.Context) error {
 	return t.fuse.Run(ctx)
 }
 
-// prepareRoot gives a new cluster's root directory its mode and group. The state machine's defaults are a format.
+// prepareRoot marks a new cluster's root directory for package rootmode. The state machine's defaults are a format.
 func (t *mountParts) prepareRoot(ctx context.Context) error {
-	if err := t.fs.direct.SetAttr(ctx, ids.RootInode, fusefs.NewRootAttr()); err != nil {
+	if err := t.fs.direct.SetXattr(ctx, ids.RootInode, rootmode.Mark, []byte("1"), false); err != nil {
 		return err
 	}
 	return t.fs.direct.Sync(ctx, ids.RootInode)

@@ -157,11 +157,6 @@ func (w *worker) Statx(_ <-chan struct{}, in *fuse.StatxIn, out *fuse.StatxOut) 
 func (w *worker) SetAttr(_ <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOut) fuse.Status {
 	ino := inode(in.NodeId)
 	s := setAttr(in, time.Now().UnixNano())
-	if ino == ids.RootInode {
-		if err := w.keepGroupAccess(&s); err != nil {
-			return w.status(err)
-		}
-	}
 	var handle uint64
 	if in.Valid&fuse.FATTR_FH != 0 {
 		handle = in.Fh

@@ -129,6 +129,15 @@ func ListRenumbered(list []byte, user, group func(uint32) uint32) []byte {
 
 var permissionText = [8]string{"---", "--x", "-w-", "-wx", "r--", "r-x", "rw-", "rwx"}
 
+// ListOfMode returns the ACL that says no more than a mode does.
+func ListOfMode(mode uint32) []byte {
+	list := binary.LittleEndian.AppendUint32(nil, listVersion)
+	for _, tag := range []uint32{tagUserObj, tagGroupObj, tagOther} {
+		list = binary.LittleEndian.AppendUint32(binary.LittleEndian.AppendUint32(list, tag), ^uint32(0))
+	}
+	return ListWithMode(list, mode)
+}
+
 // ListWithUser returns an ACL with an added entry for a user. A nil list stands for the mode alone.
 func ListWithUser(list []byte, mode, uid, rights uint32) []byte {
 	const nobody = ^uint32(0)
