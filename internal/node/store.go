@@ -37,6 +37,7 @@ type storeParts struct {
 	blocks      block.Store // its parts are nil on a witness or a client node
 	space       *volumes.Space
 	tidier      *volumes.Tidier
+	records     meta.RecordCache
 	links       *sites.Service // to other sites, whose clients the file servers serve too
 	visitors    *sitefiles.Service
 	servers     *server.Servers
@@ -153,7 +154,7 @@ func (s *storeParts) serveReplica(g *multiraft.Group) {
 
 // newMachine returns a volume's state machine.
 func (s *storeParts) newMachine(v ids.Volume) multiraft.Machine {
-	m := &meta.Machine{OnFolded: func(files []meta.Folded) { s.tidier.Moved(files) }}
+	m := &meta.Machine{Records: &s.records, OnFolded: func(files []meta.Folded) { s.tidier.Moved(files) }}
 	blockrefs.Attach(m, v, func() *blockrefs.Service { return s.refs })
 	m.OnAbandoned = func() { s.servers.Abandoned(v.Group()) }
 	announce, installed := m.OnApplied, m.OnInstalled

@@ -199,6 +199,7 @@ type indexer struct {
 
 	blocks  map[ids.BlockName]*changedBlock // never ranged over
 	changed []*changedBlock
+	records *recordRun
 	owners  []OwnerUsage // changes, modulo 2^64
 
 	removed  int    // references, deferred ones included
@@ -216,7 +217,7 @@ func (t *txn) openIndex() {
 }
 
 func (t *txn) attach(state indexState) {
-	t.indexer = &indexer{Writer: t.Writer, s: t.store, indexState: state, stored: state, step: t.most, entry: t.index, nodes: t.nodes}
+	t.indexer = &indexer{Writer: t.Writer, s: t.store, indexState: state, stored: state, step: t.most, entry: t.index, nodes: t.nodes, records: t.records}
 	t.Writer = t.indexer
 	t.room = min(t.room, maxKeptIndexed)
 }
@@ -377,10 +378,16 @@ func (x *indexer) insertExtent(key []byte, e *Extent) {
 	x.s.Put(key, wire.MustMarshal(e))
 }
 
-// deleteExtent is Delete for an extent that the caller has just read.
+// deleteExtent is Delete for an extent that the caller has just read. A complete index has its reference, with
+// its length, so that is not looked up either.
 func (x *indexer) deleteExtent(key []byte, e *Extent) {
-	if e.Block != nil {
-		x.remove(e.Block, key[len(x.s.Prefix):])
+	if source := key[len(x.s.Prefix):]; e.Block != nil && !x.postpone(e.Block, source) {
+		if b := x.block(e.Block); x.complete() && b.References > 0 {
+			b.lose(e.Len)
+			x.s.Erase(x.s.blockKey(e.Block, source))
+		} else {
+			x.erase(e.Block, source)
+		}
 	}
 	x.s.Erase(key)
 }
@@ -400,15 +407,20 @@ func (x *indexer) uncount(b *changedBlock, key []byte) bool {
 
 // remove takes a reference out of the index, now or in a later step.
 func (x *indexer) remove(name *ids.BlockName, source []byte) {
-	switch x.removed++; {
-	case !x.defers():
+	if !x.postpone(name, source) {
 		x.erase(name, source)
-	case !x.overflowed():
+	}
+}
+
+// postpone counts the removal of a reference, and reports whether it has left it to a later step.
+func (x *indexer) postpone(name *ids.BlockName, source []byte) bool {
+	if x.removed++; x.defers() && !x.overflowed() {
 		x.deferred = append(append(append(x.deferred, name[:]...), byte(len(source))), source...)
 		if x.removed%x.step == 0 {
 			x.flushDeferred()
 		}
 	}
+	return x.defers()
 }
 
 // defers reports whether the command has removed more references than it erases itself.
@@ -469,6 +481,7 @@ func (x *indexer) restart() {
 	}
 	x.indexState = indexState{Cursor: string(sourceTags[:1]), Head: x.Head}
 	x.blocks, x.changed, x.owners, x.removed, x.deferred = nil, nil, nil, 0, nil
+	x.records.end()
 }
 
 // build indexes the next keys. It runs before the command changes any inode.

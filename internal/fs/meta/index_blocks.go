@@ -107,7 +107,10 @@ func (x *indexer) block(name *ids.BlockName) *changedBlock {
 		if x.blocks == nil {
 			x.blocks = map[ids.BlockName]*changedBlock{}
 		}
-		r := x.s.blockRecord(name)
+		r, cached := x.records.get(name)
+		if !cached {
+			r = x.s.blockRecord(name)
+		}
 		b = &changedBlock{blockRecord: r, name: *name, stored: r}
 		x.blocks[*name], x.changed = b, append(x.changed, b)
 	}
@@ -180,6 +183,11 @@ func (x *indexer) save(b *changedBlock) {
 		x.s.Erase(key)
 	} else {
 		x.s.Put(key, wire.MustMarshal(&b.blockRecord))
+	}
+	if b.References > 0 && b.lost > 0 {
+		x.records.put(&b.name, b.blockRecord)
+	} else {
+		x.records.forget(&b.name)
 	}
 	x.move(x.s.queuedKey(&b.name, &b.stored), x.s.queuedKey(&b.name, &b.blockRecord))
 	x.move(x.s.sparseKey(&b.name, &b.stored), x.s.sparseKey(&b.name, &b.blockRecord))

@@ -224,7 +224,7 @@ func TestIndexIsBuiltWhileTheVolumeChanges(t *testing.T) {
 		open := func() *pebble.DB {
 			return must1(pebble.Open("", &pebble.Options{FS: fs, Logger: quiet{}, FormatMajorVersion: pebble.FormatNewest}))
 		}
-		r := &replica{t: t, db: openDB(t), m: Machine{few: 1 + int(seed)}}
+		r := &replica{t: t, db: openDB(t), m: Machine{Records: new(RecordCache), few: 1 + int(seed)}}
 		b := &busyVolume{replica: r, g: &gen{Rand: rand.New(rand.NewSource(seed)), maxIno: 12}, rules: indexRules - 1, images: map[uint64]image{}}
 		b.g.session = r.apply(Command{Open: &OpenSession{Node: 1}}).Session
 		for range 150 {

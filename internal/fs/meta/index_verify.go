@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/kv"
 )
 
@@ -18,6 +19,7 @@ func (v View) VerifyReferences(from []byte, limit int) (lacking string, next []b
 	s := &v.s
 	s.index()
 	keys, size := 0, 0
+	recorded := map[ids.BlockName]bool{} // neighbouring extents share blocks
 	for _, tag := range sourceTags[1:] {
 		if len(from) > 0 && tag < from[0] {
 			continue
@@ -32,7 +34,8 @@ func (v View) VerifyReferences(from []byte, limit int) (lacking string, next []b
 				return true
 			}
 			if r, holds, _ := referenceOf(source, value); holds {
-				if span, _ := s.Get(s.blockKey(&r.name, source)); !bytes.Equal(span, r.value()) || s.blockRecord(&r.name).References == 0 {
+				recorded[r.name] = recorded[r.name] || s.blockRecord(&r.name).References > 0
+				if span, _ := s.Get(s.blockKey(&r.name, source)); !bytes.Equal(span, r.value()) || !recorded[r.name] {
 					lacking = fmt.Sprintf("the reference of key %x to block %x", source, r.name[:8])
 				}
 			}

@@ -34,8 +34,8 @@ type Space interface {
 }
 
 // Machine is the state machine of one volume's metadata. Its state is in the
-// space that Apply is given; the value itself holds only the hooks, which are
-// set before the group runs.
+// space that Apply is given; the value itself holds only the hooks and a cache,
+// which are set before the group runs.
 type Machine struct {
 	// OnFolded is told what content a command has moved from the state to blocks. Apply calls it before the
 	// command's effects are committed. It must not block; the slice is its own. Nil: nobody is told.
@@ -52,6 +52,11 @@ type Machine struct {
 	// OnApplied is called when everything up to index is visible to readers. It
 	// must not block. Nil: nobody is told.
 	OnApplied func(index uint64)
+	// Records saves reads and changes no result. It requires that only this Machine changes the state between the
+	// entries at two consecutive indexes. Nil: nothing is cached.
+	Records *RecordCache
+
+	records recordRun
 
 	few    int    // in tests: instead of stepKeys
 	little uint64 // in tests: instead of maxKept
@@ -66,6 +71,7 @@ func (m *Machine) Applied(index uint64) {
 
 // Installed tells that a snapshot has replaced the state.
 func (m *Machine) Installed() {
+	m.records.end()
 	if m.OnInstalled != nil {
 		m.OnInstalled()
 	}
@@ -80,7 +86,8 @@ func (m *Machine) ApplyTo(b *pebble.Batch, space Space, index uint64, cmd []byte
 }
 
 func (m *Machine) apply(r pebble.Reader, w pebble.Writer, space Space, index uint64, cmd []byte) *Results {
-	t := &txn{store: newStore(r, w, space), index: index, nodes: map[ids.Inode]*node{}, most: stepKeys, room: maxKept}
+	t := &txn{store: newStore(r, w, space), index: index, nodes: map[ids.Inode]*node{}, most: stepKeys, room: maxKept, records: &m.records}
+	m.records.advance(m.Records, index)
 	if m.few > 0 {
 		t.most = m.few
 	}

@@ -73,7 +73,7 @@ func (quiet) Fatalf(f string, a ...any) { panic(fmt.Sprintf(f, a...)) }
 
 // newReplica has an index and one open session, number 1, of node 1.
 func newReplica(t fataler) *replica {
-	r := &replica{t: t, db: openDB(t), seq: map[ids.Session]uint64{}}
+	r := &replica{t: t, db: openDB(t), m: Machine{Records: new(RecordCache)}, seq: map[ids.Session]uint64{}}
 	r.session = r.apply(Command{Rules: Rules, Open: &OpenSession{Node: 1, Nonce: 11}}).Session
 	return r
 }

@@ -37,7 +37,8 @@ type txn struct {
 
 	abandoned bool // see Machine.OnAbandoned
 
-	indexer *indexer // nil: the volume has no index
+	indexer *indexer   // nil: the volume has no index
+	records *recordRun // for the indexer
 
 	authorizer *Authorizer // nil for a trusted node
 	denied     bool        // it has refused an operation
