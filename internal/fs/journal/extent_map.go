@@ -14,7 +14,7 @@ import (
 const (
 	// maxListed is how many extents an ExtentMap keeps in a slice. Most files have one, and a tree costs more.
 	maxListed = 64
-	// entryMemory is what a tree needs for an entry, in bytes, if its nodes are half full.
+	// entryMemory is an upper bound on what a tree needs for an entry, in bytes.
 	entryMemory = 80
 	// payloadMemory is what it needs for each block or piece of inline data, apart from the data.
 	payloadMemory = 144
@@ -242,8 +242,9 @@ func (m *ExtentMap) ForgetInline() {
 		*m = ExtentMap{tree: newExtentTree()}
 		m.tree.fill(0, Uncut, list)
 	}
-	for _, e := range m.Inline() {
-		m.tree.delete(m.tree.entryOf(e))
+	for m.tree != nil && m.tree.inline.Len() > 0 {
+		e, _ := m.tree.inline.Min()
+		m.tree.delete(e)
 	}
 }
 
@@ -277,7 +278,14 @@ type entry struct {
 type payload struct {
 	data    []byte
 	block   ids.BlockName
-	entries int // in the block
+	entries int    // that have it
+	id      uint32 // its place in extentTree.payloads while it has entries
+}
+
+// storedEntry is an entry in a tree. It has no pointer, or each garbage collection would visit millions of them.
+type storedEntry struct {
+	lo, hi        uint64
+	from, payload uint32
 }
 
 // entryOf returns the entry for an extent that is no hole.
@@ -317,9 +325,12 @@ func (e entry) part(lo, hi uint64) entry {
 
 // extentTree has entries that do not overlap. What lies between them is unknown.
 type extentTree struct {
-	entries *btree.BTreeG[entry]
+	entries *btree.BTreeG[storedEntry]
 	inline  *btree.BTreeG[entry] // those with data
 	named   map[ids.BlockName]*payload
+
+	payloads []*payload // by id; the first is nil, for holes
+	freeIDs  []uint32
 
 	known       uint64 // the bytes that the entries cover
 	blocks      int    // entries with a block
@@ -329,8 +340,12 @@ type extentTree struct {
 
 func newExtentTree() *extentTree {
 	// Ordering by the end lets one descent find the first entry that reaches an offset.
-	less := func(a, b entry) bool { return a.hi < b.hi }
-	return &extentTree{entries: btree.NewG(treeDegree, less), inline: btree.NewG(treeDegree, less), named: map[ids.BlockName]*payload{}}
+	return &extentTree{
+		entries:  btree.NewG(treeDegree, func(a, b storedEntry) bool { return a.hi < b.hi }),
+		inline:   btree.NewG(treeDegree, func(a, b entry) bool { return a.hi < b.hi }),
+		named:    map[ids.BlockName]*payload{},
+		payloads: []*payload{nil},
+	}
 }
 
 func (t *extentTree) inlineMemory() int {
@@ -341,7 +356,9 @@ func (t *extentTree) inlineMemory() int {
 func (t *extentTree) within(lo, hi uint64) iter.Seq[entry] {
 	return func(yield func(entry) bool) {
 		if t != nil && lo < hi {
-			t.entries.AscendGreaterOrEqual(entry{hi: lo + 1}, func(e entry) bool { return e.lo < hi && yield(e) })
+			t.entries.AscendGreaterOrEqual(storedEntry{hi: lo + 1}, func(s storedEntry) bool {
+				return s.lo < hi && yield(entry{s.lo, s.hi, s.from, t.payloads[s.payload]})
+			})
 		}
 	}
 }
@@ -382,34 +399,62 @@ func (t *extentTree) fill(lo, hi uint64, extents Extents) {
 }
 
 func (t *extentTree) insert(e entry) {
-	t.entries.ReplaceOrInsert(e)
+	s := storedEntry{lo: e.lo, hi: e.hi, from: e.from}
+	if !e.hole() {
+		s.payload = t.hold(e.payload)
+	}
+	t.entries.ReplaceOrInsert(s)
 	t.known += e.hi - e.lo
 	if e.inline() {
 		t.inline.ReplaceOrInsert(e)
 		t.inlineBytes += len(e.data)
 	} else if !e.hole() {
 		t.blocks++
-		if e.entries++; e.entries == 1 {
+		if e.entries == 1 {
 			t.named[e.block] = e.payload
 		}
 	}
 }
 
 func (t *extentTree) delete(e entry) {
-	t.entries.Delete(e)
+	t.entries.Delete(storedEntry{hi: e.hi})
 	t.uncount(e)
 }
 
 // uncount is delete for everything but t.entries.
 func (t *extentTree) uncount(e entry) {
+	if !e.hole() {
+		t.release(e.payload)
+	}
 	t.known -= e.hi - e.lo
 	if e.inline() {
 		t.inline.Delete(e)
 		t.inlineBytes -= len(e.data)
 	} else if !e.hole() {
 		t.blocks--
-		if e.entries--; e.entries == 0 {
+		if e.entries == 0 {
 			delete(t.named, e.block)
 		}
+	}
+}
+
+// hold counts an entry of p, and returns p's id.
+func (t *extentTree) hold(p *payload) uint32 {
+	if p.entries++; p.entries > 1 {
+		return p.id
+	}
+	if n := len(t.freeIDs); n > 0 {
+		p.id, t.freeIDs = t.freeIDs[n-1], t.freeIDs[:n-1]
+		t.payloads[p.id] = p
+	} else {
+		p.id, t.payloads = uint32(len(t.payloads)), append(t.payloads, p)
+	}
+	return p.id
+}
+
+// release undoes hold.
+func (t *extentTree) release(p *payload) {
+	if p.entries--; p.entries == 0 {
+		t.payloads[p.id], t.freeIDs = nil, append(t.freeIDs, p.id)
 	}
 }

@@ -241,3 +241,16 @@ func TestTrimSparesInlineExtents(t *testing.T) {
 		t.Errorf("%d bytes remain", m.Memory())
 	}
 }
+
+// Overwrites reuse the places of the data and blocks that they replace.
+func TestOverwritesLeaveNoPayloads(t *testing.T) {
+	var m ExtentMap
+	m.Fill(0, 1, nil)
+	for i := range 1000 {
+		m.Put(meta.Extent{Len: 1, Data: []byte{1}})
+		m.Put(meta.Extent{Len: 1, Block: &ids.BlockName{byte(i)}})
+	}
+	if n := len(m.tree.payloads); n > 2 {
+		t.Errorf("%d places for one extent", n)
+	}
+}
