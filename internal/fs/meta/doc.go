@@ -103,8 +103,8 @@
 //
 // # Lock order
 //
-// A Machine has no mutex, because the group calls Apply from one goroutine. A View is as safe for
-// concurrent use as its reader.
+// A Machine has no mutex, because the group calls Apply from one goroutine. The mutex of a
+// RecordCache is a leaf. A View is as safe for concurrent use as its reader.
 //
 // # Failure
 //
