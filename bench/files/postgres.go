@@ -98,20 +98,21 @@ func (b *bench) pgbench() {
 	if b.dir = filepath.Join(filepath.Dir(b.dir), "postgres"); os.Mkdir(b.dir, 0o755) == nil {
 		b.untimed(b.sh("tar", "xf", filepath.Join(template, "data.tar"), "--numeric-owner"))
 	}
-	var one, eight string
+	measure := func(p *postgres, workload string, clients int) {
+		b.rest()
+		if out := p.run("pgbench", "--no-vacuum", "--transactions", strconv.Itoa(pgTransactions), "--client", strconv.Itoa(clients)); p.err == nil {
+			b.reportRate(workload, out)
+		}
+	}
 	b.untimed(func(dir string) error {
 		return withPostgres(dir, func(p *postgres) {
 			p.serve(func() {
-				b.rest()
-				one = p.run("pgbench", "--no-vacuum", "--transactions", strconv.Itoa(pgTransactions))
-				b.rest()
-				eight = p.run("pgbench", "--no-vacuum", "--transactions", strconv.Itoa(pgTransactions), "--client", strconv.Itoa(pgClients))
+				measure(p, "pgbench", 1)
+				measure(p, "pgbench-clients", pgClients)
 				p.err = errors.Join(p.err, b.err)
 			})
 		})
 	})
-	b.reportRate("pgbench", one)
-	b.reportRate("pgbench-clients", eight)
 }
 
 // reportRate reports the time for one transaction, from the output of pgbench.
