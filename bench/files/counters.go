@@ -96,6 +96,9 @@ func (c *cluster) count(nodes ...node) (sum counters) {
 	for _, n := range nodes {
 		processes, _ := filepath.Glob(fmt.Sprintf("/proc/%d/root/proc/[0-9]*", n.Init)) // the pattern is valid
 		for _, p := range processes {
+			if filepath.Base(p) == "1" { // the lab's init is named like a daemon, and inherits the counters of fio when that ends
+				continue
+			}
 			stat, err1 := os.ReadFile(p + "/stat")
 			reads, err2 := os.ReadFile(p + "/io")
 			if prefix := daemons[c.side]; err1 != nil || err2 != nil || prefix == "" || !strings.Contains(string(stat), " ("+prefix) {
