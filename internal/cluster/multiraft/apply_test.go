@@ -64,6 +64,10 @@ func TestCacheFollowsMemory(t *testing.T) {
 		if got := h.stateOpts.Cache.MaxSize(); got != want {
 			t.Errorf("with %d bytes of memory: a cache of %d, want %d", memory, got, want)
 		}
+		memtable := int64(h.stateOpts.MemTableSize)
+		if blocks := want - 2*memtable - 2*memtableBytes; blocks < want/3 || (memtable == maxStateMemtable) != (want > cacheBytes) {
+			t.Errorf("with %d bytes of memory: memtables of %d leave %d for blocks", memory, memtable, blocks)
+		}
 		if err := h.Close(); err != nil {
 			t.Error(err)
 		}

@@ -222,10 +222,10 @@ func (h *Host) openAll() (err error) {
 	if err := syncDir(h.fs, filepath.Dir(filepath.Clean(h.cfg.Dir))); err != nil {
 		return err
 	}
-	if h.logDB, _, err = openDB(aheadFS{thriftyFS{h.fs}}, dir("raftlog"), cache, nil, h.log, h.fail); err != nil {
+	if h.logDB, _, err = openDB(aheadFS{thriftyFS{h.fs}}, dir("raftlog"), cache, memtableBytes, nil, h.log, h.fail); err != nil {
 		return err
 	}
-	if h.stateDB, h.stateOpts, err = openDB(thriftyFS{h.fs}, dir("state"), cache, logRemover{}, h.log, h.fail); err != nil {
+	if h.stateDB, h.stateOpts, err = openDB(thriftyFS{h.fs}, dir("state"), cache, stateMemtableSize(cache.MaxSize()), logRemover{}, h.log, h.fail); err != nil {
 		return errors.Join(err, h.logDB.Close())
 	}
 	if err = h.scan(); err != nil {

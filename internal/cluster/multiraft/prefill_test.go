@@ -62,7 +62,7 @@ func TestLogIsFilledAhead(t *testing.T) {
 func TestCommitsRarelyChangeTheLogsSize(t *testing.T) {
 	const commits = 10_000
 	fs := &growthFS{FS: disk.NewMem()}
-	db, _, err := openDB(aheadFS{thriftyFS{fs}}, "log", nil, nil, slog.New(slog.DiscardHandler), func(err error) { t.Error(err) })
+	db, _, err := openDB(aheadFS{thriftyFS{fs}}, "log", nil, memtableBytes, nil, slog.New(slog.DiscardHandler), func(err error) { t.Error(err) })
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -19,6 +19,8 @@ import (
 // databases live in the Go heap.
 const (
 	memtableBytes = 8 << 20 // bytes of a memtable of each database, grown into; up to four may wait for their flush
+	// maxStateMemtable is the same for the state database on machines with enough memory. A restart replays it.
+	maxStateMemtable = 32 << 20
 	// cacheBytes is for blocks read, of both databases together, and for their memtables: these take their
 	// place from it, two each, since the one that was flushed is kept to be used again. With less no
 	// block would be cached once they have grown.
@@ -34,16 +36,23 @@ const (
 // blocks as well.
 func cacheSize(memory uint64) int64 { return int64(min(max(memory/128, cacheBytes), maxCacheBytes)) }
 
+// stateMemtableSize gives each of the state database's memtables a quarter of the cache beyond its least size. The
+// inline data of random overwrites fills memtables quickly, and a fixed number of those causes a compaction that
+// rewrites all extents of the file. Larger memtables make that compaction rarer.
+func stateMemtableSize(cache int64) uint64 {
+	return uint64(min(memtableBytes+(cache-cacheBytes)/4, maxStateMemtable))
+}
+
 // openDB opens or creates one database; cleaner may be nil. fatal is told of errors after which the
 // database can no longer be trusted.
-func openDB(fsys vfs.FS, dir string, cache *pebble.Cache, cleaner pebble.Cleaner, log *slog.Logger, fatal func(error)) (*pebble.DB, *pebble.Options, error) {
+func openDB(fsys vfs.FS, dir string, cache *pebble.Cache, memtable uint64, cleaner pebble.Cleaner, log *slog.Logger, fatal func(error)) (*pebble.DB, *pebble.Options, error) {
 	guarded := disk.NewFailStop(fsys, func(err error) { fatal(dbErr(err, "write", "database")) })
 	o := &pebble.Options{
 		FS:                          guarded,
 		Cleaner:                     cleaner,
 		Cache:                       cache,
 		FormatMajorVersion:          pebble.FormatNewest,
-		MemTableSize:                memtableBytes,
+		MemTableSize:                memtable,
 		MemTableStopWritesThreshold: 4,
 		L0CompactionThreshold:       16, // four times the defaults, because memtables are small
 		L0StopWritesThreshold:       48,
@@ -90,7 +99,7 @@ func createDB(fsys vfs.FS, dir string, cache *pebble.Cache, log *slog.Logger, fa
 	if err := fsys.RemoveAll(draft); err != nil {
 		return errs.Wrap(err, "remove", draft)
 	}
-	db, _, err := openDB(fsys, draft, cache, nil, log, fatal)
+	db, _, err := openDB(fsys, draft, cache, memtableBytes, nil, log, fatal)
 	if err != nil {
 		return err
 	}

@@ -22,7 +22,7 @@ func TestBlocksAreCached(t *testing.T) {
 	defer cache.Unref()
 	var last *pebble.DB
 	for _, dir := range []string{"log", "state"} {
-		db, _, err := openDB(vfs.NewMem(), dir, cache, nil, slog.New(slog.DiscardHandler), func(err error) { t.Error(err) })
+		db, _, err := openDB(vfs.NewMem(), dir, cache, memtableBytes, nil, slog.New(slog.DiscardHandler), func(err error) { t.Error(err) })
 		if err != nil {
 			t.Fatal(err)
 		}
