@@ -53,6 +53,28 @@ func (h *handle) lose() {
 	h.mu.Unlock()
 }
 
+// saveFlocker records the owner of an flock where the next process finds it too.
+func (h *handle) saveFlocker(owner uint64) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.isOpenFile() {
+		h.slot[handleFlocker].Store(owner)
+	}
+}
+
+// savedFlocker returns the owner that has asked for an flock through the handle, or 0.
+func (h *handle) savedFlocker() uint64 {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if !h.isOpenFile() {
+		return 0
+	}
+	return h.slot[handleFlocker].Load()
+}
+
+// isOpenFile reports whether the handle still has its slot, and is not a directory's. The caller holds h.mu.
+func (h *handle) isOpenFile() bool { return !h.over && h.slot[handleFlags].Load()&handleDir == 0 }
+
 // check returns an error if a change made through the handle was lost.
 func (h *handle) check() error {
 	if h == nil {

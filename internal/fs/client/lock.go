@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"syscall"
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/client/locks"
@@ -18,6 +19,9 @@ func (c *Client) GetLock(ctx context.Context, req vfs.Request, ino ids.Inode, _ 
 func (c *Client) SetLock(ctx context.Context, req vfs.Request, ino ids.Inode, fh uint64, l meta.Lock, wait bool) error {
 	c.cfg.authors.Locks(c.cfg.authors.Of(req.Pid), ino.Volume())
 	l.Job = c.cfg.authors.LockJob(req.Pid)
+	if h := c.handles.get(fh); h != nil && l.Kind == meta.LockFlock && l.Type != syscall.F_UNLCK {
+		h.saveFlocker(l.Owner)
+	}
 	return c.locks.Set(ctx, req, lockable{c.inodes.get(ino)}, fh, l, wait)
 }
 

@@ -224,9 +224,8 @@ func (c *Client) Release(ino ids.Inode, fh, owner uint64, flocked bool) {
 	flocker := owner
 	if h := c.handles.get(fh); h != nil {
 		if !flocked { // the newest kernels omit the flag if the request has failed, but the leader may have granted it
-			h.in.mu.Lock()
-			flocker, flocked = h.locks.Flocker()
-			h.in.mu.Unlock()
+			flocker = h.savedFlocker()
+			flocked = flocker != 0
 		}
 		if flocked {
 			defer c.locks.BeginRelease(lockable{h.in})()

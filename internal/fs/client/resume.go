@@ -41,6 +41,7 @@ const (
 	handleRequest = 4 // by which it was opened
 	handleListed  = 5 // of a directory's listing, its length and 1; 0: there is none
 	handleVersion = 6 // and the directory's version then
+	handleFlocker = 6 // of a file: the owner that has asked for an flock through it, or 0
 	handleOpener  = 7 // of a file: see Handle
 
 	flushGroup   = 1

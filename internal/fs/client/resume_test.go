@@ -444,3 +444,25 @@ func TestNextProcessHasNames(t *testing.T) {
 		w.reads(x, e.Attr.Ino, 0, "77")
 	}
 }
+
+// The newest kernels close a file without mentioning an flock whose request has failed, although the leader may have
+// granted it. The next process must therefore know the owner.
+func TestNextProcessReleasesUnmentionedFlock(t *testing.T) {
+	w := newWoods(t)
+	a, b := w.first(2), w.tree(3)
+	e, o, err := a.Create(w.ctx, who, ids.RootInode, "f", 0o644, syscall.O_RDWR)
+	w.ok(err)
+	ino, lock := e.Attr.Ino, meta.Lock{Kind: meta.LockFlock, Owner: 7, Type: syscall.F_WRLCK}
+	w.ok(a.SetLock(w.ctx, who, ino, o.Handle, lock, false))
+	w.ok(a.FsyncAll(w.ctx, who, ino, o.Handle))
+
+	a = w.begin(2, w.kill(a))
+	w.until(a.Ready)
+	other, err := b.Open(w.ctx, who, ino, syscall.O_RDWR, false)
+	w.ok(err)
+	if err := b.SetLock(w.ctx, who, ino, other.Handle, lock, false); !errs.Has(err, errs.LockHeld) {
+		t.Fatalf("before the file is closed: %v", err)
+	}
+	a.Release(ino, o.Handle, 0, false)
+	w.until(func() bool { return b.SetLock(w.ctx, who, ino, other.Handle, lock, false) == nil })
+}

@@ -57,9 +57,6 @@ type Handle struct {
 // HasFlock reports whether owner has taken an flock through the handle.
 func (h *Handle) HasFlock(owner uint64) bool { return h.flock == owner }
 
-// Flocker returns the owner that has asked for an flock through the handle, if any has.
-func (h *Handle) Flocker() (owner uint64, ok bool) { return h.flock, h.flock != 0 }
-
 // Used reports whether this node may hold locks on the file.
 func (f *File) Used() bool { return f.used }
 
