@@ -125,7 +125,7 @@ func (t *tree) GetAttr(ctx context.Context, req vfs.Request, ino ids.Inode) (vfs
 	return t.show(ctx, req, e, err)
 }
 
-// SetAttr takes the disguise out of a change. Any other mode or group ends the disguise for good, so that stat shows
+// SetAttr takes the disguise out of a change. Any other mode or group ends the disguise permanently, so that stat shows
 // what was set.
 func (t *tree) SetAttr(ctx context.Context, req vfs.Request, ino ids.Inode, handle uint64, s vfs.SetAttr) (vfs.Entry, error) {
 	if ino != ids.RootInode {
