@@ -20,6 +20,7 @@ func TestQuotaLoadsItsRange(t *testing.T) {
 	w.ok(puncher.Fallocate(w.ctx, who, im.ino, w.open(puncher, im.ino), hole, 4096, punchHole))
 	c, m := w.meteredClient(1)
 	c.flusher.manual.Store(true)
+	c.content.keepUpTo = 1 // or the load in the background would be counted too
 	c.cfg.Quota = volumeQuota(1 << 20)
 	fh := w.open(c, im.ino)
 	w.write(c, im.ino, fh, data, []byte("over"))

@@ -50,7 +50,7 @@ func (cc *contentCache) shedInline(in *inode, most int) {
 	defer in.mu.Unlock()
 	switch c := &in.content; {
 	case c.extents.InlineBytes() == 0:
-	case in.idle() && !c.loading():
+	case in.idle() && !c.loading() && !c.cheaperToFollow():
 		in.dropContent()
 	case c.extents.InlineBytes() <= most:
 	case c.followed(): // lost changes need all extents, so they are replaced

@@ -72,6 +72,18 @@ func (c *contentState) protected() bool {
 	return c.extents.Complete() && (c.paging == nil || !c.paging.behind() || c.followed())
 }
 
+// cheaperToFollow reports whether following the moves of an idle file costs less than loading its extents again.
+func (c *contentState) cheaperToFollow() bool {
+	p := c.paging
+	return p != nil && p.kept && p.cursor.Log != 0 && c.extents.Complete() && c.extents.Len() > maxWhole
+}
+
+// partlyKept reports whether the background load of a kept file has begun and not ended. Changes that were lost now
+// would be saved without the file's other content, so Write commits each change before it returns.
+func (c *contentState) partlyKept() bool {
+	return c.paging != nil && c.paging.kept && !c.extents.Empty() && !c.extents.Complete()
+}
+
 // keptInUse reports whether the file is kept, and open or being changed. The caller holds in.mu.
 func (in *inode) keptInUse() bool {
 	return in.content.paging != nil && in.content.paging.kept && !in.idle()
@@ -91,6 +103,8 @@ func (cc *contentCache) keepExtents(in *inode) {
 		c.usePaging().giveUp()
 	default:
 		p = c.usePaging()
+		// A file that this node has written from the start has no cursor. Getting one costs a load, which is still cheap.
+		p.outdated = p.outdated || p.cursor.Log == 0 && !cc.cfg.Remote && c.extents.Complete() && c.extents.Len() <= maxWhole
 		if p.kept = true; p.behind() || !c.extents.Complete() {
 			cc.behind.add(in)
 		}

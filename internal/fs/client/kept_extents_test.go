@@ -217,7 +217,7 @@ func TestReaderKeepsNoExtents(t *testing.T) {
 	}
 }
 
-// Beyond the limit for a file or for the node, the writer gives up for good. The changes are still saved, and nothing
+// Beyond the limit for a file or for the node, the writer gives up until its next lease. The changes are still saved, and nothing
 // is claimed about the content under them.
 func TestKeptExtentsAreBounded(t *testing.T) {
 	t.Parallel()
@@ -259,5 +259,65 @@ func TestKeptExtentsAreBounded(t *testing.T) {
 				t.Errorf("after another node's change, the file begins with %q", got[:10])
 			}
 		})
+	}
+}
+
+// A write is not left pending while its file's extents are partly loaded, because it would be saved without them.
+func TestWriteIsCommittedWhileExtentsLoad(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	im := w.newImage("f", maxWhole+3000, 256, 0)
+	c := w.client(1)
+	c.flusher.manual.Store(true)
+	var pages atomic.Int32
+	slow := make(chan struct{})
+	resume := sync.OnceFunc(func() { close(slow) })
+	defer resume()
+	w.hub.late.Store(new(func(_ ids.Node, method string) error {
+		if method == server.MethodExtents && pages.Add(1) > 1 {
+			<-slow
+		}
+		return nil
+	}))
+	fh, in := w.open(c, im.ino), c.inodes.get(im.ino)
+	w.wantExtents(c, im, 0, 1)
+	pendingAfterWrite := func() bool {
+		w.write(c, im.ino, fh, 0, []byte("new"))
+		in.mu.Lock()
+		defer in.mu.Unlock()
+		return in.changes.Uncommitted()
+	}
+	if pendingAfterWrite() {
+		t.Error("the write is pending although extents are missing")
+	}
+	resume()
+	if w.caughtUp(c, im.ino); !pendingAfterWrite() {
+		t.Error("the write was committed although all extents are loaded")
+	}
+}
+
+// The writer of a new file gets a cursor while the file is small, and keeps the extents through a relocation while the
+// file is closed. So it never loads them all.
+func TestWriterOfLargeFileLoadsNoExtents(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	c, m := w.meteredClient(1)
+	ino, fh := w.file(c, "f")
+	const piece, batch = 64, 1024
+	r := rand.New(rand.NewPCG(ownSeed(t), 0))
+	for i := range maxWhole + 4*batch {
+		if w.write(c, ino, fh, uint64(2*piece*i), randomBytes(r, piece)); (i+1)%batch == 0 {
+			w.ok(c.Fsync(w.ctx, who, ino, fh, false))
+			w.caughtUp(c, ino)
+		}
+	}
+	c.Release(ino, fh, 0, false)
+	in := c.inodes.get(ino)
+	w.until(func() bool { in.mu.Lock(); defer in.mu.Unlock(); return in.idle() })
+	c.content.outdateExtents(in)
+	c.content.shedInline(in, 0)
+	w.caughtUp(c, ino)
+	if n, all := m.extents.Load(), cached(c, ino, (*journal.ExtentMap).Len); n > maxWhole || all <= maxWhole {
+		t.Errorf("%d extents were fetched, and %d are cached", n, all)
 	}
 }

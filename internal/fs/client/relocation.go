@@ -15,13 +15,13 @@ import (
 // about to be collected. They give the right bytes until then, and a read that finds its block gone replaces them.
 // Some files' extents are replaced before that: see kept_extents.go.
 
-// outdateExtents records that a file's extents may have moved. It drops those of an idle file.
+// outdateExtents records that a file's extents may have moved. It drops those of most idle files.
 func (cc *contentCache) outdateExtents(in *inode) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	switch c := &in.content; {
 	case !c.loading() && !c.extents.NamesBlocks(): // a request may predate the relocation
-	case !c.loading() && in.idle():
+	case !c.loading() && in.idle() && !c.cheaperToFollow():
 		in.dropContent()
 	default:
 		cc.outdate(in)

@@ -18,7 +18,7 @@ import (
 const heldBack = 10 * time.Millisecond
 
 // Write changes content under a write lease. The change is pending when Write returns, unless it must be
-// synchronous and no Fsync will follow.
+// synchronous and no Fsync will follow, or the file's extents are still being loaded (see partlyKept).
 func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, off uint64, data []byte, w vfs.WriteInfo) (int, error) {
 	ctx, cancel := c.sess.Uninterruptible(ctx, req)
 	defer cancel()
@@ -95,7 +95,7 @@ func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 		c.kernel.invalidateBypassed(ctx, in, off, len(data), older)
 	}
 	in.useUntilReplied(false)
-	if w.Sync && past {
+	if w.Sync && past || !w.Sync && in.writesThrough() {
 		others, err := c.syncFile(ctx, req, s, in)
 		if c.count.othersBytes.Observe(float64(others)); err != nil {
 			return 0, err
@@ -105,6 +105,13 @@ func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 		}
 	}
 	return len(data), nil
+}
+
+// writesThrough reports whether a change that has just been made must be committed before the program learns of it.
+func (in *inode) writesThrough() bool {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	return in.content.partlyKept()
 }
 
 // put adds data to the pending changes. It runs inside change.
