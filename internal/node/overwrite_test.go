@@ -15,6 +15,7 @@ import (
 
 	pebblefs "github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
@@ -84,7 +85,8 @@ func (f meteredFile) WriteAt(p []byte, off int64) (int, error) {
 }
 
 // A file that is overwritten at random, with an fsync for every 16 pages, costs at most 8 bytes on the disk for each
-// byte. Compaction and collection finish after each eighth of the file, so that the writer cannot outrun them.
+// byte. After two passes over the file the garbage is reclaimed, so that the writer cannot outrun that work. Reclaiming
+// more often would measure a full disk, on which cleaning copies the live data for every little gain.
 func TestWriteAmplification(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Storage)
 	t.Parallel()
@@ -104,7 +106,7 @@ func TestWriteAmplification(t *testing.T) {
 	tree := n.fs.tree
 	e, o, err := tree.Create(ctx, vfs.Request{}, ids.RootInode, "image", 0o644, 2)
 	ok(err)
-	const page, rounds = 4096, 8
+	const page, passes = 4096, 2
 	size := testenv.Pick(32, 32, 256) << 20
 	ino, model, random := e.Attr.Ino, make([]byte, size), rand.NewChaCha8([32]byte{})
 	write := func(off, n int) {
@@ -117,33 +119,36 @@ func TestWriteAmplification(t *testing.T) {
 		write(off, ids.MaxBlock)
 	}
 	var most int64
-	overwrite := func(rounds int, each int) {
-		for range rounds {
-			for i := range each / page {
-				if write(int(random.Uint64()%uint64(size/page))*page, page); i%16 == 15 {
-					ok(tree.Fsync(ctx, vfs.Request{}, ino, o.Handle, false))
-				}
+	overwrite := func() {
+		for i := range passes * size / page {
+			if write(int(random.Uint64()%uint64(size/page))*page, page); i%16 == 15 {
+				ok(tree.Fsync(ctx, vfs.Request{}, ino, o.Handle, false))
 			}
-			limited, cancel := context.WithTimeout(ctx, time.Minute)
-			n.store.blocks.Collector.Reclaim(limited, func() bool { return false })
-			cancel()
-			most = max(most, n.store.segments.Stats().Disk)
 		}
+		limited, cancel := context.WithTimeout(ctx, time.Minute)
+		defer cancel()
+		most = max(most, n.store.segments.Stats().Disk)
+		// The writer protects the old blocks until it has learnt where their data has moved.
+		for limited.Err() == nil && n.store.segments.Stats().Disk > int64(size)*8/5 {
+			n.store.blocks.Collector.Reclaim(limited, func() bool { return false })
+			clock.Sleep(limited, cfg.fold)
+		}
+		ok(limited.Err())
 	}
-	overwrite(rounds, size/8)
+	overwrite()
 	meter.take()
 	moved := n.store.segments.Stats().Moved
-	overwrite(rounds, size/8)
+	overwrite()
 	written, total := meter.take(), 0.0
 	var account strings.Builder
 	for _, kind := range slices.Sorted(maps.Keys(written)) {
-		part := float64(written[kind]) / float64(size)
+		part := float64(written[kind]) / float64(passes*size)
 		if total += part; part >= 0.005 {
 			fmt.Fprintf(&account, "%5.2f %s\n", part, kind)
 		}
 	}
 	t.Logf("%.2f bytes for each byte, of which cleaning has copied %.2f; the segments took up to %.2f times the file\n%s",
-		total, float64(n.store.segments.Stats().Moved-moved)/float64(size), float64(most)/float64(size), &account)
+		total, float64(n.store.segments.Stats().Moved-moved)/float64(passes*size), float64(most)/float64(size), &account)
 	if total > 8 {
 		t.Error("that is more than 8")
 	}
