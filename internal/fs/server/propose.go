@@ -67,7 +67,7 @@ func (p *proposer) replicate(ctx context.Context, c *meta.Command) (*meta.Result
 		if err != nil {
 			p.moves.doubt(c)
 			if p.upkeep.inline.doubt(); ctx.Err() != nil {
-				p.upkeep.wakeAfterBarrier()
+				p.upkeep.wakeAfterBarrier(func() { p.moves.doubt(c) }) // it may apply after a client has taken a new cursor
 			}
 			return nil, err
 		}

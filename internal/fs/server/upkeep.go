@@ -114,8 +114,9 @@ func (u *upkeep) wake(due meta.Chores) {
 	}
 }
 
-// wakeAfterBarrier stands in for the results of a command whose proposer has stopped waiting.
-func (u *upkeep) wakeAfterBarrier() {
+// wakeAfterBarrier stands in for the results of a command whose proposer has stopped waiting. It calls decided
+// once that command has been applied or never will be.
+func (u *upkeep) wakeAfterBarrier(decided func()) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if u.ctx.Err() != nil {
@@ -123,6 +124,7 @@ func (u *upkeep) wakeAfterBarrier() {
 	}
 	u.spawn(func() {
 		if _, err := u.propose(u.ctx, &meta.Command{Barrier: true}); err == nil {
+			decided()
 			u.wake(meta.AllChores)
 		}
 	})
