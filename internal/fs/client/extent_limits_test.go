@@ -35,7 +35,7 @@ func TestQuotaLoadsItsRange(t *testing.T) {
 // The leader keeps to its own limits, whatever a request asks for.
 func TestLeaderBoundsPages(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTunedWorld(t, func(c *server.Config) { c.Blocks = nil }) // so that inline data stays inline
 	c := w.client(1)
 	for _, im := range []image{w.newImage("blocks", 3000, 16, 0), w.newImage("inline", 600, 4096, 1)} {
 		s, _ := c.sess.Current()

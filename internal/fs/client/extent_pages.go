@@ -354,6 +354,9 @@ func (cc *contentCache) inlineExtents(ctx context.Context, in *inode, enough int
 		}
 		page, err := cc.fetchPage(ctx, in, epoch, server.ExtentsRequest{From: at})
 		if err != nil {
+			if c.extents.InlineBytes() <= enough { // or a search that always runs out of time would never advance
+				c.foldFrom = at
+			}
 			return nil, err
 		}
 		if page != nil {

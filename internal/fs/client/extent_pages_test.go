@@ -165,7 +165,7 @@ func TestReadsFetchFewExtents(t *testing.T) {
 // A small file needs one request wherever it is read, and no state beside its extents.
 func TestSmallFileIsLoadedAtOnce(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTunedWorld(t, func(c *server.Config) { c.Blocks = nil }) // so that inline data stays inline
 	im := w.newImage("f", 24, meta.MaxInline, 1)
 	c, m := w.meteredClient(1)
 	w.wantExtents(c, im, 20, 1)
@@ -382,22 +382,22 @@ func TestReadAheadBeyondLoadedExtents(t *testing.T) {
 // Inline data beyond the extents that one search loads is folded too, although the writer keeps losing its lease.
 func TestFoldSearchesLargeFile(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTunedWorld(t, func(c *server.Config) { c.Blocks = nil }) // only the writer folds
 	const bound, piece = 16 << 10, 4 << 10
 	im := w.newImage("f", 2*maxWhole, 16, 0)
 	a, b := w.client(1), w.client(2)
 	a.flusher.foldBeyond(bound)
 	a.content.keepUpTo = 1 // or the background could load the file first
 	fh := w.open(a, im.ino)
-	for i := range 16 {
+	for i := range 128 { // a search also ends when its time is up, so a slow machine needs more of them
 		w.write(a, im.ino, fh, uint64(im.extents*im.each+i*piece), bytes.Repeat([]byte{byte(i)}, piece))
 		w.ok(a.Fsync(w.ctx, who, im.ino, fh, false))
 		_, err := b.GetAttr(w.ctx, who, im.ino)
-		w.ok(err)
+		if w.ok(err); w.inside(im.ino) <= (i+1)*piece-bound {
+			return
+		}
 	}
-	if n := w.inside(im.ino); n > 3*bound {
-		t.Errorf("%d bytes are inline", n)
-	}
+	t.Errorf("%d bytes are inline", w.inside(im.ino))
 }
 
 // Concurrent readers of a small file share one request.
