@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/lostfound"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
+	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
 // caughtUp waits until a client has all extents of a file, and knows of no move that it has not followed.
@@ -281,17 +282,22 @@ func TestWriteIsCommittedWhileExtentsLoad(t *testing.T) {
 	}))
 	fh, in := w.open(c, im.ino), c.inodes.get(im.ino)
 	w.wantExtents(c, im, 0, 1)
-	pendingAfterWrite := func() bool {
-		w.write(c, im.ino, fh, 0, []byte("new"))
+	pendingAfterWrite := func(how vfs.WriteInfo) bool {
+		_, err := c.Write(w.ctx, who, im.ino, fh, 0, []byte("new"), how)
+		w.ok(err)
+		c.Replied(vfs.OpWrite, im.ino)
 		in.mu.Lock()
 		defer in.mu.Unlock()
 		return in.changes.Uncommitted()
 	}
-	if pendingAfterWrite() {
+	if !pendingAfterWrite(vfs.WriteInfo{Unrecorded: true}) {
+		t.Error("the write was committed before a laptop could record it")
+	}
+	if pendingAfterWrite(vfs.WriteInfo{}) {
 		t.Error("the write is pending although extents are missing")
 	}
 	resume()
-	if w.caughtUp(c, im.ino); !pendingAfterWrite() {
+	if w.caughtUp(c, im.ino); !pendingAfterWrite(vfs.WriteInfo{}) {
 		t.Error("the write was committed although all extents are loaded")
 	}
 }

@@ -338,6 +338,7 @@ func (c *Client) restore(slots []*fusefs.Slot, attributed bool) {
 		}
 		fh, flags := s[handleNumber].Load(), s[handleFlags].Load()
 		h := &handle{in: c.inodes.get(ids.Inode(s[handleInode].Load())), flags: uint32(flags), slot: s, lost: flags&handleLost != 0, shares: flags&handleShares != 0, locks: locks.Handle{Locker: locks.UnknownLocker}}
+		h.locks.RestoreFlock(h.savedFlocker())
 		if h.locks.Locked = h.in.locks.Used(); flags>>handleSandbox != 0 {
 			h.author = c.cfg.authors.In(int(flags>>handleSandbox - 1))
 		} else {

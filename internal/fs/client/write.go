@@ -95,7 +95,7 @@ func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 		c.kernel.invalidateBypassed(ctx, in, off, len(data), older)
 	}
 	in.useUntilReplied(false)
-	if w.Sync && past || !w.Sync && in.writesThrough() {
+	if w.Sync && past {
 		others, err := c.syncFile(ctx, req, s, in)
 		if c.count.othersBytes.Observe(float64(others)); err != nil {
 			return 0, err
@@ -103,15 +103,30 @@ func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 		if err := h.check(); err != nil { // a refusal may have withdrawn the write
 			return 0, err
 		}
+	} else if !w.Sync && !w.Unrecorded {
+		if err := c.commitIfPartlyKept(ctx, req, s, in, off, len(data)); err != nil {
+			return 0, err
+		}
 	}
 	return len(data), nil
 }
 
-// writesThrough reports whether a change that has just been made must be committed before the program learns of it.
-func (in *inode) writesThrough() bool {
+// commitIfPartlyKept commits a write of n bytes if contentState.partlyKept requires that. It fails only if the session
+// is lost. After any other error the write stays pending, and a program that repeated it might append twice.
+func (c *Client) commitIfPartlyKept(ctx context.Context, req vfs.Request, s session.State, in *inode, off uint64, n int) error {
 	in.mu.Lock()
-	defer in.mu.Unlock()
-	return in.content.partlyKept()
+	partly := in.content.partlyKept()
+	in.mu.Unlock()
+	if !partly || n == 0 {
+		return nil
+	}
+	if !req.InProcess { // the kernel may have locked these pages, so an invalidation in an outage must go around them
+		defer in.endRead(in.beginRead(off, off+uint64(n)))
+	}
+	if _, err := c.flusher.sync(ctx, req, s); err != nil && c.sess.Epoch() != s.Epoch {
+		return session.LostError()
+	}
+	return nil
 }
 
 // put adds data to the pending changes. It runs inside change.

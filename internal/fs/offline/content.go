@@ -157,7 +157,7 @@ func (t *Tree) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, of
 	}
 	var finish func(context.Context) error
 	sync, forwarded := w.Sync, false
-	w.Sync = false // the local copy must know the write before the volume can have it
+	w.Sync, w.Unrecorded = false, true // the local copy must know the write before the volume can have it
 	if err = v.check(ino, fh); err == nil {
 		_, err = serve(ctx, v, req, ino, func(ctx context.Context) (none, error) {
 			return none{}, v.local.Follower.Follow(ctx, op, w.FromCache, func() (meta.Attr, error) {

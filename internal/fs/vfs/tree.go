@@ -91,6 +91,9 @@ type WriteInfo struct {
 	// Sync asks for durability (O_SYNC, O_DSYNC, RWF_DSYNC). Through a Direct handle the data must be
 	// durable when Write returns. Otherwise Fsync follows.
 	Sync bool
+	// Unrecorded says that the caller records the write only after Write has returned. Write then does not wait
+	// for a commit of its own accord.
+	Unrecorded bool
 }
 
 // StatFS is what statfs(2) shows. Blocks are of BlockSize bytes.

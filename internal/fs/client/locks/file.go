@@ -57,6 +57,9 @@ type Handle struct {
 // HasFlock reports whether owner has taken an flock through the handle.
 func (h *Handle) HasFlock(owner uint64) bool { return h.flock == owner }
 
+// RestoreFlock adopts the owner of an flock that the previous process has recorded.
+func (h *Handle) RestoreFlock(owner uint64) { h.flock = owner }
+
 // Used reports whether this node may hold locks on the file.
 func (f *File) Used() bool { return f.used }
 
