@@ -9,10 +9,10 @@ import (
 	"github.com/unum-os/unum/test/harness"
 )
 
-func upForVMs(t *testing.T) harness.MigrationLab {
+func upForVMs(t *testing.T, flags ...string) harness.MigrationLab {
 	harness.NeedRoot(t)
 	harness.NeedQEMU(t)
-	return harness.MigrationLab{Cluster: harness.Up(t, 3, "--patience", "0")}
+	return harness.MigrationLab{Cluster: harness.Up(t, 3, append([]string{"--patience", "0"}, flags...)...)}
 }
 
 // vmMoveSteps are those of a guest's move from n2 to n3, each with the node that can be held there.

@@ -13,7 +13,7 @@ import (
 // loses power, and the guest verifies the whole disk on another. The test prints the rate of each period.
 func TestGuestOverwritesItsDisk(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.VM)
-	c := upForVMs(t)
+	c := upForVMs(t, "--disk-size", "4G") // with less, compaction lacks ample space and holds the guest back
 	g, address := linuxGuest(c, "scribbler")
 	const periods, bootMiB, batch = 10, 33, 16 // as in scribbler.c
 	period, size := testenv.Pick(3*time.Second, 3*time.Second, 3*time.Minute), testenv.Pick(32, 32, 1024)

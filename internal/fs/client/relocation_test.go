@@ -28,7 +28,7 @@ type compactable struct {
 	off    atomic.Bool // Put fails
 
 	full      bool         // the disks have no free space
-	looks     atomic.Int64 // calls of Room
+	looks     atomic.Int64 // calls of Collected, of which a pass makes one
 	collected atomic.Int64 // a clock.Instant
 }
 
@@ -54,7 +54,7 @@ func (b *compactable) Sizes(_ context.Context, names []ids.BlockName) (sizes []u
 }
 
 func (b *compactable) Room() uint64 {
-	if b.looks.Add(1); b.full {
+	if b.full {
 		return 0
 	}
 	return 1 << 40
@@ -62,7 +62,10 @@ func (b *compactable) Room() uint64 {
 
 func (*compactable) Ample() bool { return false }
 
-func (b *compactable) Collected() clock.Instant { return clock.Instant(b.collected.Load()) }
+func (b *compactable) Collected() clock.Instant {
+	b.looks.Add(1)
+	return clock.Instant(b.collected.Load())
+}
 
 // compacting replaces the leader with one that starts with a compaction pass.
 func (w *world) compacting(b *compactable) (stop func()) {

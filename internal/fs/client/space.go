@@ -6,6 +6,9 @@ import (
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/fs/client/opctx"
+	"github.com/unum-os/unum/internal/fs/client/session"
+	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
@@ -14,10 +17,14 @@ const (
 	reclaimLimit = 17 * time.Second
 	// reclaimBeat is how often a waiting write shows the leader progress, so that a recall does not end the session.
 	reclaimBeat = 500 * time.Millisecond
+	// compactionAwaitedUpTo is the most bytes for which a write waits for compaction. More might never fit.
+	compactionAwaitedUpTo = 4 << 20
+	// compactionAsk bounds the question to the leader, because a recovery may be waiting for the write's pages.
+	compactionAsk = 5 * time.Second
 )
 
 // checkSpace refuses a write that would not fit on a storage node beside the pending changes, so that ENOSPC
-// is reported by the write itself. It first waits for the space of removed files.
+// is reported by the write itself. It first waits for the space of removed files and overwritten data.
 func (fw *fileWriter) checkSpace(ctx context.Context, req vfs.Request, more int) error {
 	need := func() uint64 { return uint64(fw.backlog.bytes.Load()) + uint64(more) }
 	free := fw.cfg.Space()
@@ -33,6 +40,9 @@ func (fw *fileWriter) checkSpace(ctx context.Context, req vfs.Request, more int)
 			clock.Sleep(ctx, removedWithin/10)
 		}
 	}
+	if free <= Reserve+need() && fw.cfg.Reclaim != nil && more <= compactionAwaitedUpTo {
+		free = fw.awaitCompaction(ctx, free, need)
+	}
 	if free <= Reserve+need() {
 		return errs.E(errs.NoSpace, "write", "", "a storage node has %d MiB free, and %d MiB are reserved", free>>20, Reserve>>20)
 	}
@@ -44,6 +54,28 @@ func (fw *fileWriter) checkSpace(ctx context.Context, req vfs.Request, more int)
 		return fw.makeRoom(ctx, req)
 	}
 	return nil
+}
+
+// awaitCompaction waits until there is space, for as long as the leader expects compaction to free some. It returns the
+// free bytes.
+func (fw *fileWriter) awaitCompaction(ctx context.Context, free uint64, need func() uint64) uint64 {
+	for seen := fw.sess.Relocations(); free <= Reserve+need() && fw.leaderCompacts(ctx) && clock.Sleep(ctx, reclaimBeat); {
+		if now := fw.sess.Relocations(); now != seen {
+			seen = now
+			opctx.Restart(ctx)
+		}
+		fw.sess.Step()
+		free = fw.flusher.reclaim(ctx, need(), false)
+	}
+	return free
+}
+
+// leaderCompacts asks the leader whether compaction is about to free space. One of release 0.4 never says so.
+func (fw *fileWriter) leaderCompacts(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, compactionAsk)
+	defer cancel()
+	r, _, err := session.Ask[server.StatReply](ctx, fw.sess, server.MethodStat, func(k server.Caller) any { return server.StatRequest{Caller: k} })
+	return err == nil && r.Compacting
 }
 
 // awaitFlush waits for the flush in progress, if there is one, which may make enough room.

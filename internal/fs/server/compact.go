@@ -66,7 +66,14 @@ func (u *upkeep) compact() (again bool, err error) {
 	}
 	defer u.count.compactions.Add(1)
 	p := pass{upkeep: u, blocks: blocks, budget: &u.copies, woke: time.Now()}
-	if err := p.run(totals.Freed); err != nil {
+	if err = p.run(totals.Freed); !p.moved && tight(blocks) {
+		u.outlook.recordFutilePass()
+	}
+	if err != nil {
+		// The pauses between failures grow, but a pass that has used up its budget has not failed.
+		if p.moved && errs.Has(err, errs.NoSpace) {
+			return true, nil
+		}
 		return false, err
 	}
 	// What the pass could not deal with, such as a lost block, must not start another one by itself.
@@ -87,6 +94,7 @@ type pass struct {
 	woke      time.Time
 	unsized   uint64 // blocks whose size no node has told
 	tolerated uint64 // dead bytes that it leaves because space is ample
+	moved     bool   // it has committed moves
 	missed    error  // why a block was skipped that a later pass may get
 }
 
@@ -114,6 +122,15 @@ func (p *pass) run(freed uint64) error {
 		_, err = p.upkeep.propose(p.upkeep.ctx, &meta.Command{Index: &meta.IndexCommand{Handled: freed}})
 	}
 	return err
+}
+
+// rest is upkeep.rest, unless writers may be waiting for the space.
+func (p *pass) rest() error {
+	if tight(p.blocks) {
+		p.woke = time.Now()
+		return nil
+	}
+	return p.upkeep.rest(&p.woke)
 }
 
 // pages calls f with the pages of a list of blocks while it wants more.
@@ -168,7 +185,7 @@ func (p *pass) survey(page []meta.Survey) error {
 	if err != nil {
 		return err
 	}
-	return p.upkeep.rest(&p.woke)
+	return p.rest()
 }
 
 // rewrite moves the live bytes out of blocks, in their order.
@@ -271,8 +288,10 @@ func (p *pass) step(sources []source) error {
 		}
 		// Only committed moves count: they schedule the collection that refills the budget.
 		p.budget.spent, p.budget.last = p.budget.spent+live, began
+		p.moved = true
+		p.upkeep.outlook.recordMoves()
 	}
-	return p.upkeep.rest(&p.woke)
+	return p.rest()
 }
 
 // store packs spans into new blocks in the order of the files, and completes their moves. As in a client's

@@ -77,11 +77,15 @@ func (u *upkeep) awaitPass(blocks Compactable) (totals meta.BlockTotals, begin b
 		if blocks.Ample() && totals.Freed < totals.Live/urgentPart {
 			patience = ampleLooks
 		}
+		pause := u.cfg.FoldAfter / compactLooks
+		if due && tight(blocks) { // one short pause remains, because every command may wake the chore
+			patience, pause = 1, min(pause, choreRetry)
+		}
 		if due && (totals == last || looks >= patience) {
 			return totals, true, nil
 		}
 		// It also sleeps if nothing is due, because the dead bytes that stay make every command wake the chore.
-		if !clock.Sleep(u.ctx, u.cfg.FoldAfter/compactLooks) {
+		if !clock.Sleep(u.ctx, pause) {
 			return totals, false, context.Cause(u.ctx)
 		}
 		if !due {

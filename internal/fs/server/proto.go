@@ -415,6 +415,8 @@ type StatReply struct {
 
 	Owner quota.Amount  `cbor:"3,keyasint,omitempty"`
 	Limit *quota.Amount `cbor:"4,keyasint,omitempty"` // the owner's, only for a client node
+
+	Compacting bool `cbor:"5,keyasint,omitempty"` // the disks are nearly full, and compaction is about to free space
 }
 
 // WhereReply says who leads the group, as far as the asked node knows (0: unknown).

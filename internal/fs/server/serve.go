@@ -230,11 +230,12 @@ func (s *Server) xattrs(ctx context.Context, from ids.Node, q *XattrsRequest) (X
 }
 
 func (s *Server) stat(ctx context.Context, from ids.Node, q *StatRequest) (StatReply, error) {
-	if _, err := s.enter(ctx, from, &q.Caller); err != nil {
+	l, err := s.enter(ctx, from, &q.Caller)
+	if err != nil {
 		return StatReply{}, err
 	}
 	u, err := s.cfg.State.totals()
-	r := StatReply{Inodes: u.Inodes, Bytes: u.Bytes}
+	r := StatReply{Inodes: u.Inodes, Bytes: u.Bytes, Compacting: l.upkeep.freesSpace()}
 	if err == nil && q.Owner != nil {
 		r.Owner, err = s.cfg.State.used(quota.Owner(*q.Owner))
 	}

@@ -39,6 +39,7 @@ type upkeep struct {
 	choreMu      sync.Mutex // a leaf
 	due, running meta.Chores
 
+	outlook   compactionOutlook
 	copies    budget        // only compaction uses it
 	collected clock.Instant // when the last collection began, or this node began to lead; tenure.mu guards it
 }
@@ -59,6 +60,18 @@ func (u *upkeep) idle() bool {
 	u.choreMu.Lock()
 	defer u.choreMu.Unlock()
 	return u.running == 0
+}
+
+// freesSpace reports whether a write that lacks space should wait for compaction.
+func (u *upkeep) freesSpace() bool {
+	if blocks, ok := u.cfg.Blocks.(Compactable); !ok || !tight(blocks) {
+		return false
+	}
+	u.choreMu.Lock()
+	running := u.running&meta.ChoreCompact != 0
+	u.choreMu.Unlock()
+	totals, err := read(u.cfg.State, meta.View.BlockTotals)
+	return u.outlook.promising(running && err == nil && totals.CompactionDue(), u.cfg.FoldAfter)
 }
 
 // upkeepDue reports whether a new leader would have a chore.
