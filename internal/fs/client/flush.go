@@ -211,8 +211,11 @@ func (fl *flusher) store(ctx context.Context, s session.State, put func(context.
 	defer cancel()
 	for delay := backoff.New(session.RetryFirst, session.RetryMost); ; {
 		name, err := put(ctx, data)
-		if errs.Has(err, errs.NoSpace) && fl.cfg.Reclaim != nil && fl.reclaim(ctx, uint64(len(data)), false) > Reserve { // the gossiped free space was outdated
-			name, err = put(ctx, data)
+		if errs.Has(err, errs.NoSpace) && fl.cfg.Reclaim != nil { // the gossiped free space was outdated
+			free := fl.reclaim(ctx, uint64(len(data)), false)
+			if fl.awaitCompaction(ctx, free, func() uint64 { return 0 }, alwaysBlocks) > Reserve {
+				name, err = put(ctx, data)
+			}
 		}
 		if err == nil {
 			fl.sess.Step()

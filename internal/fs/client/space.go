@@ -19,6 +19,8 @@ const (
 	reclaimBeat = 500 * time.Millisecond
 	// compactionAwaitedUpTo is the most bytes for which a write waits for compaction. More might never fit.
 	compactionAwaitedUpTo = 4 << 20
+	// compactionBlocksFor is how long that wait may hold up a recall. After a minute the recall would cost the session.
+	compactionBlocksFor = 20 * time.Second
 	// compactionAsk bounds the question to the leader, because a recovery may be waiting for the write's pages.
 	compactionAsk = 5 * time.Second
 )
@@ -26,6 +28,20 @@ const (
 // checkSpace refuses a write that would not fit on a storage node beside the pending changes, so that ENOSPC
 // is reported by the write itself. It first waits for the space of removed files and overwritten data.
 func (fw *fileWriter) checkSpace(ctx context.Context, req vfs.Request, more int) error {
+	return fw.awaitSpace(ctx, req, more, alwaysBlocks)
+}
+
+// checkSpaceIn is checkSpace for a write to a file, which may wait longer while nobody recalls that file's lease.
+func (fw *fileWriter) checkSpaceIn(ctx context.Context, req vfs.Request, in *inode, more int) error {
+	return fw.awaitSpace(ctx, req, more, func() bool {
+		in.mu.Lock()
+		defer in.mu.Unlock()
+		return in.hold.Recalled()
+	})
+}
+
+// awaitSpace implements checkSpace; blocks is that of awaitCompaction.
+func (fw *fileWriter) awaitSpace(ctx context.Context, req vfs.Request, more int, blocks func() bool) error {
 	need := func() uint64 { return uint64(fw.backlog.bytes.Load()) + uint64(more) }
 	free := fw.cfg.Space()
 	removed := clock.Instant(fw.removed.Load()) // later removals do not prolong the wait
@@ -41,7 +57,7 @@ func (fw *fileWriter) checkSpace(ctx context.Context, req vfs.Request, more int)
 		}
 	}
 	if free <= Reserve+need() && fw.cfg.Reclaim != nil && more <= compactionAwaitedUpTo {
-		free = fw.awaitCompaction(ctx, free, need)
+		free = fw.flusher.awaitCompaction(ctx, free, need, blocks)
 	}
 	if free <= Reserve+need() {
 		return errs.E(errs.NoSpace, "write", "", "a storage node has %d MiB free, and %d MiB are reserved", free>>20, Reserve>>20)
@@ -57,25 +73,39 @@ func (fw *fileWriter) checkSpace(ctx context.Context, req vfs.Request, more int)
 }
 
 // awaitCompaction waits until there is space, for as long as the leader expects compaction to free some. It returns the
-// free bytes.
-func (fw *fileWriter) awaitCompaction(ctx context.Context, free uint64, need func() uint64) uint64 {
-	for seen := fw.sess.Relocations(); free <= Reserve+need() && fw.leaderCompacts(ctx) && clock.Sleep(ctx, reclaimBeat); {
-		if now := fw.sess.Relocations(); now != seen {
-			seen = now
+// free bytes. blocks reports whether the wait may be holding up a recall.
+func (fl *flusher) awaitCompaction(ctx context.Context, free uint64, need func() uint64, blocks func() bool) uint64 {
+	epoch, harmless := fl.sess.Epoch(), clock.Now()
+	for expected := false; free <= Reserve+need(); free = fl.reclaim(ctx, need(), false) {
+		compacts, err := fl.leaderCompacts(ctx)
+		if err == nil { // otherwise the last answer stands, as during an election
+			expected = compacts
+		}
+		if !blocks() {
+			harmless = clock.Now()
+		}
+		if !expected || fl.sess.Epoch() != epoch || opctx.Program(ctx).Abandoned() || clock.Now().Sub(harmless) > compactionBlocksFor {
+			break
+		}
+		if compacts {
 			opctx.Restart(ctx)
 		}
-		fw.sess.Step()
-		free = fw.flusher.reclaim(ctx, need(), false)
+		if fl.sess.Step(); !clock.Sleep(ctx, reclaimBeat) {
+			break
+		}
 	}
 	return free
 }
 
+// alwaysBlocks is awaitCompaction's blocks for a caller that cannot tell.
+func alwaysBlocks() bool { return true }
+
 // leaderCompacts asks the leader whether compaction is about to free space. One of release 0.4 never says so.
-func (fw *fileWriter) leaderCompacts(ctx context.Context) bool {
+func (fl *flusher) leaderCompacts(ctx context.Context) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, compactionAsk)
 	defer cancel()
-	r, _, err := session.Ask[server.StatReply](ctx, fw.sess, server.MethodStat, func(k server.Caller) any { return server.StatRequest{Caller: k} })
-	return err == nil && r.Compacting
+	r, _, err := session.Ask[server.StatReply](ctx, fl.sess, server.MethodStat, func(k server.Caller) any { return server.StatRequest{Caller: k} })
+	return err == nil && r.Compacting, err
 }
 
 // awaitFlush waits for the flush in progress, if there is one, which may make enough room.

@@ -33,7 +33,7 @@ func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 		return c.writer.writeBack(ctx, req, in, off, data, w)
 	}
 	ctx = c.backlog.unlessRefused(ctx, req)
-	if err := c.writer.checkSpace(ctx, req, len(data)); err != nil {
+	if err := c.writer.checkSpaceIn(ctx, req, in, len(data)); err != nil {
 		return 0, err
 	}
 	if err := c.writer.awaitStoring(ctx, off, len(data)); err != nil {

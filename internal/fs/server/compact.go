@@ -23,6 +23,8 @@ const (
 	// compactRoom is how many bytes compaction may write before the old blocks are collected, out of the storage
 	// nodes' reserve if the disks are full. It may use half of the free space if that is more.
 	compactRoom = 32 << 20
+	// collectionPatience is for how many times Config.FoldAfter compaction expects that collection.
+	collectionPatience = 5
 )
 
 // Compactable is a Blocks that supports compaction.
@@ -66,14 +68,15 @@ func (u *upkeep) compact() (again bool, err error) {
 	}
 	defer u.count.compactions.Add(1)
 	p := pass{upkeep: u, blocks: blocks, budget: &u.copies, woke: time.Now()}
-	if err = p.run(totals.Freed); !p.moved && tight(blocks) {
+	err = p.run(totals.Freed)
+	// A pass that waits for the collection of its predecessor's old blocks has not failed, so the pauses must not grow.
+	if last := u.copies.last; errs.Has(err, errs.NoSpace) && last != 0 && clock.Now().Sub(last) < collectionPatience*u.cfg.FoldAfter {
+		return true, nil
+	}
+	if !p.moved && tight(blocks) {
 		u.outlook.recordFutilePass()
 	}
 	if err != nil {
-		// The pauses between failures grow, but a pass that has used up its budget has not failed.
-		if p.moved && errs.Has(err, errs.NoSpace) {
-			return true, nil
-		}
 		return false, err
 	}
 	// What the pass could not deal with, such as a lost block, must not start another one by itself.
