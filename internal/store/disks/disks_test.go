@@ -36,6 +36,8 @@ type machine struct {
 	devices map[string]uint64
 	free    sync.Map // file system to bytes
 
+	unattended bool // the Set's background work does not run
+
 	rechecks, asked atomic.Int32
 	whole, readOnly atomic.Bool
 	unmarkInProbe   atomic.Bool // the marker of /a disappears after a probe has read it
@@ -89,7 +91,9 @@ func (m *machine) restart() error {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
-	wg.Go(func() { _ = s.Run(ctx, m) })
+	if !m.unattended {
+		wg.Go(func() { _ = s.Run(ctx, m) })
+	}
 	m.set, m.stop = s, sync.OnceFunc(func() { cancel(); wg.Wait(); must(m.t, s.Close()) })
 	return nil
 }
@@ -409,7 +413,11 @@ func TestScrubAndSweepCoverAllDisks(t *testing.T) {
 }
 
 func TestNamesAndDropsCoverAllDisks(t *testing.T) {
-	m := filled(t, "/a", "/b")
+	m := newMachine(t, "/a", "/b")
+	m.unattended = true // or the second copy of the shard could be dropped as a duplicate
+	must(t, m.restart())
+	must(t, m.set.Await(t.Context()))
+	m.fill()
 	kind := erasure.Kind{Form: 4, Row: 2}
 	shard := kind.Name([32]byte{7})
 	for _, d := range m.set.members[1:] {
