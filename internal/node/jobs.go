@@ -75,6 +75,7 @@ type jobHooks struct {
 	events   *events.Recorder
 	secrets  func(owner uint32, names []string) (map[string][]byte, error)
 	crowding func(service string, job ids.Job) map[ids.Node]int
+	held     func(service string, job ids.Job) bool
 	notify   func(ctx context.Context, uid uint32, key, text string) error
 	leaving  func() bool
 }
@@ -157,7 +158,7 @@ func (j *jobParts) openHome(shelf *checkpoint.Store, above jobHooks) {
 	j.home = home.New(home.Config{Self: j.id, RPC: j.ep, Registry: j.registry, Log: j.log("home"), Place: j.scheduler.Place,
 		Resolve: j.catalog.ByName, Members: j.tracker.Running, Host: j.catalog.Hostname, Explain: dispatch.Explain, Shelf: shelf, Sockets: j.mount.sockets,
 		Here: j.manager.LocalJobs(), Outages: j.judge, Clock: cfg.Clock, People: jobPeople{f.people}, Admit: j.registry.Admit, Patience: j.catalog.Patience, Degraded: j.lacksLoads,
-		Crowding: above.crowding,
+		Crowding: above.crowding, Held: above.held,
 		Version: func() clusterversion.Version {
 			version, _ := j.state.View().Version() // after an error it has no features
 			return version

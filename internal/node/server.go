@@ -86,6 +86,7 @@ func (s *serverParts) openServer(undo *cleanup) error {
 		crowding: func(service string, job ids.Job) map[ids.Node]int {
 			return s.provided.controller.Crowding(service, job)
 		},
+		held: func(service string, job ids.Job) bool { return s.provided.controller.Held(service, job) },
 	})
 	if err != nil {
 		return err

@@ -65,10 +65,12 @@ func atRest(s *api.Service) bool {
 	return slices.Contains([]string{"running", "completed", "exited", "stopped", "removing"}, s.State)
 }
 
-// settle waits until a service is at rest, has another version, or has had another failure.
+// settle waits until a service is at rest, has another version, or has had another failure. The update of an
+// application's service goes on after some exits.
 func (in *invocation) settle(name string, version, failures uint64) (*api.Service, error) {
 	return in.watch(name, func(s *api.Service) bool {
-		return atRest(s) || s.Version != version || s.Failure.GetCount() != failures
+		retries := s.Spec.GetApp() != nil && s.State == "updating"
+		return atRest(s) || s.Version != version || s.Failure.GetCount() != failures && !retries
 	})
 }
 

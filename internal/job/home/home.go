@@ -71,6 +71,8 @@ type Config struct {
 	Admit AdmitFunc
 	// Crowding returns Candidate.Crowding for a replica of a service.
 	Crowding func(service string, job ids.Job) map[ids.Node]int
+	// Held reports whether a waiting replica of a service must not get a node yet.
+	Held func(service string, job ids.Job) bool
 	// Patience returns the cluster's patience. Nil: 0.
 	Patience func() time.Duration
 	// Degraded reports whether Place may lack a node because of an outage. Nil: never.

@@ -26,6 +26,9 @@ func (h *Home) Give(ctx context.Context, r jobstate.Job) error {
 	l, err := proto.StoredLaunch(&r)
 	c, due := Candidate{Launch: l, Home: r.Home, Avoid: r.Before}, restartTime(&r)
 	if l.Replica != nil { // it lives for years, and the nodes that it has lost must not slow its next failover
+		if h.cfg.Held(l.Replica.Service, r.ID) {
+			return errs.E(errs.Busy, "", "", "the replica waits for its service's dependencies")
+		}
 		c.Crowding, due = h.cfg.Crowding(l.Replica.Service, r.ID), time.Unix(0, r.Start).Add(proto.RestartPause)
 	}
 	if left := due.Sub(h.cfg.Clock.Wall()); left > 0 && left <= maxRestartPause { // else a clock is wrong

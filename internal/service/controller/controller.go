@@ -6,7 +6,7 @@
 //   - A replica's job is created by the compare-and-swap that adds it to the record, so a former leader starts none.
 //   - A replica is stopped only after the record shows it as retiring. That is never undone, so any leader may go on.
 //
-// Locks: none. Only Run uses the fields of term.
+// Locks: none. Only Run uses the fields of term, and only Run writes Controller.cleared.
 //
 // Failures: without a quorum nothing changes. A node that neither answers nor loses its session delays fencing, and
 // with it the next start of a single replica.
@@ -72,8 +72,9 @@ type Config struct {
 
 // Controller runs the services while this node leads, and describes them on any node.
 type Controller struct {
-	cfg    Config
-	reader servicestate.Reader
+	cfg     Config
+	reader  servicestate.Reader
+	cleared sync.Map // the latest rollout.Plan.Cleared of each service that has one, by name
 }
 
 // New creates the Controller.
@@ -162,6 +163,7 @@ func (l *term) step(ctx context.Context, s *Status, t *tracked, peers map[string
 		l.Explain(ctx, s)
 		plan = t.planner.Step(s.Service, in)
 	}
+	l.publishCleared(s.Name, plan.Cleared)
 	ctx, cancel := context.WithTimeout(ctx, proposeLimit)
 	defer cancel()
 	next, change := plan.Next, state.ObjectChange{Delete: plan.Delete}

@@ -90,8 +90,8 @@ func stoppedByUser(j *jobstate.Job) bool {
 	return false
 }
 
-// excuseEvent describes an exit that a daemon's outage has caused. How the replica has ended is private.
+// excuseEvent describes an exit that the cluster has caused. How the replica has ended is private.
 func excuseEvent(s *servicestate.Service, e rollout.Excuse) events.Event {
 	return events.Event{Kind: events.ReplicaFailed, Node: e.Node, Jobs: []ids.Job{e.Job}, Subject: s.Subject(), Owner: s.Owner,
-		Text: "a replica failed after the daemon of " + e.Daemon.String() + " went away; it starts again", Private: "a replica " + e.Why}
+		Text: "a replica failed " + e.Cause + "; it starts again", Private: "a replica " + e.Why}
 }

@@ -107,7 +107,7 @@ func (c *Controller) addHealth(ctx context.Context, all []*Status) {
 			if o.Condition != rollout.Unknown {
 				continue
 			}
-			o.Why = fmt.Sprintf("node %v does not answer", o.Node)
+			o.Why, o.Silent = fmt.Sprintf("node %v does not answer", o.Node), answers[o.Node] == nil
 			if answer := answers[o.Node]; answer != nil {
 				if health, err := answer(); health[job].Healthy {
 					o.Condition, o.Why = rollout.Healthy, ""

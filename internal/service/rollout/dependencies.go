@@ -21,7 +21,7 @@ const (
 	broken
 )
 
-// release reports whether the current version may start. Once it may, its dependencies no longer matter, so that
+// release reports whether the current version may start. Once it may, its dependencies only order its restarts, so that
 // their failures do not spread. An update whose dependency fails is rolled back before it has stopped anything.
 // Any other version then counts as failed, so that its own dependents learn of it, and keeps waiting.
 func (s step) release() bool {
@@ -70,18 +70,25 @@ func (s step) judgeDependency(d servicestate.Dependency, serving bool) (verdict,
 		return met, ""
 	case p.Current.Run.Failed, p.Current.Failed && !p.retrying():
 		return broken, "has failed"
-	case d.Condition == servicestate.Completed:
-		return pending, "has not completed yet"
-	case p.Needed() == 0:
+	case d.Condition != servicestate.Completed && p.Needed() == 0:
 		return broken, "has exited"
-	case d.Condition == servicestate.Healthy:
-		return pending, "is not healthy yet"
 	}
-	return pending, "has not started yet"
+	return pending, unmet(d.Condition)
 }
 
-// ToleratedCrashes is how often a service may fail and restart before those that wait for it give up. Many programs
-// exit until their database answers. The pauses add up to half a minute.
+// unmet describes a service that is on its way to a condition.
+func unmet(c servicestate.Condition) string {
+	switch c {
+	case servicestate.Completed:
+		return "has not completed yet"
+	case servicestate.Healthy:
+		return "is not healthy yet"
+	}
+	return "has not started yet"
+}
+
+// ToleratedCrashes is how often a service may fail and restart before its update is rolled back, and before those that wait
+// for it give up. Many programs exit until their database answers. The pauses add up to half a minute.
 const ToleratedCrashes = 6
 
 func (s step) retrying() bool { return s.Awaits == "" && s.Crashes <= ToleratedCrashes }

@@ -25,6 +25,12 @@ func (s step) finish(r *servicestate.Replica, o Observation) {
 	}
 }
 
+// toleratesExit reports whether an update goes on although a replica has failed. The services of an application change
+// together, and often exit until the others have started, so an early rollback would leave a mix of old and new settings.
+func (s step) toleratesExit(r *servicestate.Replica) bool {
+	return s.Current.App.Name != "" && s.in.Replicas[r.Job].Exited && s.Current.Run.Finished == 0 && s.Crashes <= ToleratedCrashes
+}
+
 // wasRunning reports whether a version was meant to be running when another replaced it. Only then may a failure
 // bring it back: nobody has asked to repeat an old migration.
 func wasRunning(v *servicestate.Version) bool {

@@ -35,12 +35,12 @@ type Daemon struct {
 	Wall    int64         // its time of day, if it answers; only compared with the times of jobs on its node
 }
 
-// Excuse describes a replica whose exit is attributed to a daemon's outage.
+// Excuse describes a replica whose exit is attributed to the cluster.
 type Excuse struct {
-	Job    ids.Job
-	Node   ids.Node // where it ran
-	Daemon ids.Node // that went away
-	Why    string   // the rest of a sentence that begins with "a replica"
+	Job   ids.Job
+	Node  ids.Node // where it ran
+	Cause string   // when it failed, as in "after the daemon of n2 went away"
+	Why   string   // the rest of a sentence that begins with "a replica"
 }
 
 // NeedsDaemons reports whether the next step for a service depends on Inputs.Daemons.
@@ -55,15 +55,31 @@ func (s step) mayExcuse(r *servicestate.Replica) bool {
 		(s.Current.Listens() || len(s.peerReplicas()) > 0)
 }
 
-// peerReplicas returns the replicas of the other services in the current version's private networks.
-func (s step) peerReplicas() (all []Observation) {
+// peers returns the other services in the current version's private networks, and its dependencies.
+func (s step) peers() map[string]Peer {
+	if s.Current.App.Name == "" && len(s.Current.DependsOn) == 0 {
+		return nil
+	}
 	joined := func(a servicestate.Attachment) bool {
 		return slices.ContainsFunc(s.Current.App.Networks, func(own servicestate.Attachment) bool { return own.Name == a.Name })
 	}
+	all := map[string]Peer{}
 	for name, p := range s.in.Peers {
-		if name != s.Name && p.Service.Owner == s.Owner && slices.ContainsFunc(p.Service.Current.App.Networks, joined) {
-			all = slices.AppendSeq(all, maps.Values(p.Replicas))
+		if name == s.Name || p.Service.Owner != s.Owner {
+			continue
 		}
+		needed := slices.ContainsFunc(s.Current.DependsOn, func(d servicestate.Dependency) bool { return d.Service == name })
+		if needed || slices.ContainsFunc(p.Service.Current.App.Networks, joined) {
+			all[name] = p
+		}
+	}
+	return all
+}
+
+// peerReplicas returns the replicas of all peers.
+func (s step) peerReplicas() (all []Observation) {
+	for _, p := range s.peers() {
+		all = slices.AppendSeq(all, maps.Values(p.Replicas))
 	}
 	return all
 }
@@ -111,19 +127,16 @@ func (s step) findReset(r *servicestate.Replica, o Observation, lasted time.Dura
 }
 
 // excuse retires a replica without counting a failure.
-func (s step) excuse(r *servicestate.Replica, o Observation, daemon ids.Node) Excuse {
-	e := Excuse{r.Job, o.Node, daemon, o.Why + " after the daemon of " + daemon.String() + " went away, which resets connections; it starts again"}
+func (s step) excuse(r *servicestate.Replica, o Observation, cause string) Excuse {
+	e := Excuse{r.Job, o.Node, cause, o.Why + " " + cause + ", which resets connections; it starts again"}
 	r.Retiring = true
 	s.countRestarts(1, "a replica "+e.Why)
 	return e
 }
 
-// peersRecover reports whether a replica that started now would find a dependency or a peer still missing.
+// peersRecover reports whether a replica that started now would find a peer still missing.
 func (s step) peersRecover() bool {
-	return slices.ContainsFunc(s.Current.DependsOn, func(d servicestate.Dependency) bool {
-		state, _ := s.judgeDependency(d, false)
-		return state == pending
-	}) || slices.ContainsFunc(s.peerReplicas(), func(o Observation) bool {
+	return slices.ContainsFunc(s.peerReplicas(), func(o Observation) bool {
 		return o.Condition == Unknown || o.Condition == Waiting && o.Restarts > 0
 	})
 }

@@ -11,6 +11,7 @@
 //   - As an exception, all replicas with another Version.Writer retire and are fenced before a new one starts.
 //   - A failure never brings back a Version.Writer or Version.AppImage after another has run.
 //   - Until its dependencies have been met, a version starts no replica and retires none.
+//   - A wait for dependencies after that is bounded.
 //
 // Failures: everything that safety needs is in the record. A new leader starts with an empty Planner, which only
 // restarts the timers.
@@ -62,6 +63,7 @@ type Observation struct {
 	Clean     bool   // it has exited with code 0
 	Crashed   bool   // it has exited otherwise, and neither a user's signal nor a limit has ended it
 	Starting  bool   // it is unhealthy, but its container still has time to start, or its node's daemon is restarting
+	Silent    bool   // its node is down or cut off
 	Move      bool   // it should leave its node, and another could take it
 
 	Restarts uint64 // of its job
@@ -86,7 +88,9 @@ type Plan struct {
 	Start  bool // the caller adds a replica of the current version to Next, or sets Next.Blocked
 	Delete bool
 
-	Excused []Excuse // the replicas that Next retires because of a daemon's outage
+	Excused []Excuse // the replicas that Next retires because the cluster has caused their exit
+	// Cleared has the waiting replicas that need no longer wait for their dependencies, with their Observation.Restarts.
+	Cleared map[ids.Job]uint64
 }
 
 // Planner holds the timers of one service. The zero value is ready.
@@ -96,6 +100,9 @@ type Planner struct {
 	blocked  timer[uint64] // by the version that is blocked
 
 	awaitPeers time.Duration // until when the successor of an excused replica may wait for its peers
+	notBefore  time.Duration // when the successor of a replica that a move has excused may start
+	move       move
+	order      order
 }
 
 // timer measures how long a value has stayed the same.
@@ -131,6 +138,7 @@ func (p *Planner) Step(service *servicestate.Service, in Inputs) Plan {
 	s := step{service.Clone(), in}
 	s.noteWriter()
 	s.dropFenced()
+	p.noteMoves(s)
 	stable, excused := p.judge(s)
 	wanted := s.Needed()
 	if s.Removing || in.Disabled {
@@ -157,8 +165,9 @@ func (p *Planner) Step(service *servicestate.Service, in Inputs) Plan {
 	if len(excused) > 0 && s.Current.Restart.When != servicestate.Always { // the successor may get no other chance
 		p.awaitPeers = in.Now + resetWindow
 	}
-	paused = paused || in.Now < p.awaitPeers && s.peersRecover()
-	return Plan{Next: s.Service, Start: start && !paused, Delete: s.Removing && len(s.Replicas) == 0, Excused: excused}
+	start, cleared := p.orderStarts(s, start)
+	paused = paused || in.Now < p.notBefore || in.Now < p.awaitPeers && s.peersRecover()
+	return Plan{Next: s.Service, Start: start && !paused, Delete: s.Removing && len(s.Replicas) == 0, Excused: excused, Cleared: cleared}
 }
 
 // judge marks the replicas that have become ready or have failed. It reports whether all have long been healthy,
@@ -193,7 +202,9 @@ func (p *Planner) judge(s step) (stable bool, excused []Excuse) {
 		lasted := t.observe(o.Condition, s.in.Now)
 		stable = stable && lasted >= stableAfter
 		if daemon, undecided := s.findReset(r, o, lasted); daemon != 0 {
-			excused = append(excused, s.excuse(r, o, daemon))
+			excused = append(excused, s.excuse(r, o, "after the daemon of "+daemon.String()+" went away"))
+		} else if peer := p.findMove(s, r); peer != "" {
+			excused, p.notBefore = append(excused, s.excuse(r, o, "during a failover or move of "+peer)), s.in.Now+movePause
 		} else if !undecided {
 			s.judgeReplica(r, o, lasted)
 		}
@@ -236,7 +247,7 @@ func (s step) onTrial(version uint64) bool {
 	return version == s.Current.Number && !s.Current.Proven && !s.Current.Failed
 }
 
-// fail retires a replica, and rolls back if its version is on trial.
+// fail retires a replica. If its version is on trial, it rolls back or spends one of the update's attempts.
 func (s step) fail(r *servicestate.Replica, why string) {
 	if r.Retiring = true; r.Version != s.Current.Number {
 		return
@@ -248,9 +259,10 @@ func (s step) fail(r *servicestate.Replica, why string) {
 		why += "; the previous image does not return by itself, because the data may have been converted (see unum service rollback)"
 	}
 	s.Failure = servicestate.Failure{Count: s.Failure.Count + 1, Version: r.Version, Job: r.Job, Node: s.in.Replicas[r.Job].Node, Why: why, Time: s.in.Wall}
-	if s.onTrial(r.Version) {
+	mayRollBack := s.Previous != nil && !s.Previous.Failed && wasRunning(s.Previous) && !s.converted()
+	if s.onTrial(r.Version) && !(mayRollBack && s.toleratesExit(r)) {
 		s.Current.Failed = true
-		s.Failure.RolledBack = s.Previous != nil && !s.Previous.Failed && wasRunning(s.Previous) && !s.converted() && Rollback(s.Service)
+		s.Failure.RolledBack = mayRollBack && Rollback(s.Service)
 	}
 }
 
