@@ -116,6 +116,7 @@ var access = map[string]rule{
 	Services_Put_FullMethodName:      everyone, // each checks the owner
 	Services_List_FullMethodName:     everyone,
 	Services_Scale_FullMethodName:    everyone,
+	Services_Start_FullMethodName:    everyone,
 	Services_Rollback_FullMethodName: everyone,
 	Services_Remove_FullMethodName:   everyone,
 	Services_Exec_FullMethodName:     everyone,

@@ -1032,7 +1032,7 @@ type ServiceChange struct {
 	Version       uint64                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`   // the current one after the change
 	Failures      uint64                 `protobuf:"varint,2,opt,name=failures,proto3" json:"failures,omitempty"` // ServiceFailure.count at that time
 	Created       bool                   `protobuf:"varint,3,opt,name=created,proto3" json:"created,omitempty"`
-	Differences   []string               `protobuf:"bytes,4,rep,name=differences,proto3" json:"differences,omitempty"` // of Put, for people
+	Differences   []string               `protobuf:"bytes,4,rep,name=differences,proto3" json:"differences,omitempty"` // of Put and Start, for people; empty if nothing has changed
 	Remarks       []string               `protobuf:"bytes,40,rep,name=remarks,proto3" json:"remarks,omitempty"`        // likewise
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1199,6 +1199,66 @@ func (x *ScaleServiceRequest) GetReplicas() uint32 {
 	return 0
 }
 
+type StartServiceRequest struct {
+	state             protoimpl.MessageState `protogen:"open.v1"`
+	Name              string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Restart           bool                   `protobuf:"varint,2,opt,name=restart,proto3" json:"restart,omitempty"`                                              // also replace the replicas that run
+	AfterDependencies bool                   `protobuf:"varint,3,opt,name=after_dependencies,json=afterDependencies,proto3" json:"after_dependencies,omitempty"` // replicas that run are replaced only once the dependencies are met again
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
+}
+
+func (x *StartServiceRequest) Reset() {
+	*x = StartServiceRequest{}
+	mi := &file_services_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StartServiceRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StartServiceRequest) ProtoMessage() {}
+
+func (x *StartServiceRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_services_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StartServiceRequest.ProtoReflect.Descriptor instead.
+func (*StartServiceRequest) Descriptor() ([]byte, []int) {
+	return file_services_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *StartServiceRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *StartServiceRequest) GetRestart() bool {
+	if x != nil {
+		return x.Restart
+	}
+	return false
+}
+
+func (x *StartServiceRequest) GetAfterDependencies() bool {
+	if x != nil {
+		return x.AfterDependencies
+	}
+	return false
+}
+
 type ListServicesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`      // empty: all
@@ -1209,7 +1269,7 @@ type ListServicesRequest struct {
 
 func (x *ListServicesRequest) Reset() {
 	*x = ListServicesRequest{}
-	mi := &file_services_proto_msgTypes[12]
+	mi := &file_services_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1221,7 +1281,7 @@ func (x *ListServicesRequest) String() string {
 func (*ListServicesRequest) ProtoMessage() {}
 
 func (x *ListServicesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[12]
+	mi := &file_services_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1234,7 +1294,7 @@ func (x *ListServicesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServicesRequest.ProtoReflect.Descriptor instead.
 func (*ListServicesRequest) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{12}
+	return file_services_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListServicesRequest) GetName() string {
@@ -1261,7 +1321,7 @@ type ListServicesResponse struct {
 
 func (x *ListServicesResponse) Reset() {
 	*x = ListServicesResponse{}
-	mi := &file_services_proto_msgTypes[13]
+	mi := &file_services_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1273,7 +1333,7 @@ func (x *ListServicesResponse) String() string {
 func (*ListServicesResponse) ProtoMessage() {}
 
 func (x *ListServicesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[13]
+	mi := &file_services_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1286,7 +1346,7 @@ func (x *ListServicesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServicesResponse.ProtoReflect.Descriptor instead.
 func (*ListServicesResponse) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{13}
+	return file_services_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ListServicesResponse) GetServices() []*Service {
@@ -1330,7 +1390,7 @@ type Service struct {
 
 func (x *Service) Reset() {
 	*x = Service{}
-	mi := &file_services_proto_msgTypes[14]
+	mi := &file_services_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1342,7 +1402,7 @@ func (x *Service) String() string {
 func (*Service) ProtoMessage() {}
 
 func (x *Service) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[14]
+	mi := &file_services_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1355,7 +1415,7 @@ func (x *Service) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Service.ProtoReflect.Descriptor instead.
 func (*Service) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{14}
+	return file_services_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Service) GetName() string {
@@ -1504,7 +1564,7 @@ type ServiceReplica struct {
 
 func (x *ServiceReplica) Reset() {
 	*x = ServiceReplica{}
-	mi := &file_services_proto_msgTypes[15]
+	mi := &file_services_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1516,7 +1576,7 @@ func (x *ServiceReplica) String() string {
 func (*ServiceReplica) ProtoMessage() {}
 
 func (x *ServiceReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[15]
+	mi := &file_services_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1529,7 +1589,7 @@ func (x *ServiceReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceReplica.ProtoReflect.Descriptor instead.
 func (*ServiceReplica) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{15}
+	return file_services_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ServiceReplica) GetJob() uint64 {
@@ -1583,7 +1643,7 @@ type ServiceFailure struct {
 
 func (x *ServiceFailure) Reset() {
 	*x = ServiceFailure{}
-	mi := &file_services_proto_msgTypes[16]
+	mi := &file_services_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1595,7 +1655,7 @@ func (x *ServiceFailure) String() string {
 func (*ServiceFailure) ProtoMessage() {}
 
 func (x *ServiceFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[16]
+	mi := &file_services_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1608,7 +1668,7 @@ func (x *ServiceFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceFailure.ProtoReflect.Descriptor instead.
 func (*ServiceFailure) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{16}
+	return file_services_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ServiceFailure) GetCount() uint64 {
@@ -1679,7 +1739,7 @@ type ServiceLogsRequest struct {
 
 func (x *ServiceLogsRequest) Reset() {
 	*x = ServiceLogsRequest{}
-	mi := &file_services_proto_msgTypes[17]
+	mi := &file_services_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1691,7 +1751,7 @@ func (x *ServiceLogsRequest) String() string {
 func (*ServiceLogsRequest) ProtoMessage() {}
 
 func (x *ServiceLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[17]
+	mi := &file_services_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1704,7 +1764,7 @@ func (x *ServiceLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceLogsRequest.ProtoReflect.Descriptor instead.
 func (*ServiceLogsRequest) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{17}
+	return file_services_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ServiceLogsRequest) GetName() string {
@@ -1748,7 +1808,7 @@ type ServiceOutput struct {
 
 func (x *ServiceOutput) Reset() {
 	*x = ServiceOutput{}
-	mi := &file_services_proto_msgTypes[18]
+	mi := &file_services_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1760,7 +1820,7 @@ func (x *ServiceOutput) String() string {
 func (*ServiceOutput) ProtoMessage() {}
 
 func (x *ServiceOutput) ProtoReflect() protoreflect.Message {
-	mi := &file_services_proto_msgTypes[18]
+	mi := &file_services_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1773,7 +1833,7 @@ func (x *ServiceOutput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceOutput.ProtoReflect.Descriptor instead.
 func (*ServiceOutput) Descriptor() ([]byte, []int) {
-	return file_services_proto_rawDescGZIP(), []int{18}
+	return file_services_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ServiceOutput) GetJob() uint64 {
@@ -1925,7 +1985,11 @@ const file_services_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"E\n" +
 	"\x13ScaleServiceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
-	"\breplicas\x18\x02 \x01(\rR\breplicas\"A\n" +
+	"\breplicas\x18\x02 \x01(\rR\breplicas\"r\n" +
+	"\x13StartServiceRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
+	"\arestart\x18\x02 \x01(\bR\arestart\x12-\n" +
+	"\x12after_dependencies\x18\x03 \x01(\bR\x11afterDependencies\"A\n" +
 	"\x13ListServicesRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06output\x18\x02 \x01(\bR\x06output\"Z\n" +
@@ -1982,11 +2046,12 @@ const file_services_proto_rawDesc = "" +
 	"\x02fd\x18\x02 \x01(\x05R\x02fd\x12\x12\n" +
 	"\x04data\x18\x03 \x01(\fR\x04data\x12\x18\n" +
 	"\aservice\x18\x04 \x01(\tR\aservice\x12.\n" +
-	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time2\xaf\x03\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time2\xee\x03\n" +
 	"\bServices\x129\n" +
 	"\x03Put\x12\x1a.unum.v1.PutServiceRequest\x1a\x16.unum.v1.ServiceChange\x12C\n" +
 	"\x04List\x12\x1c.unum.v1.ListServicesRequest\x1a\x1d.unum.v1.ListServicesResponse\x12=\n" +
-	"\x05Scale\x12\x1c.unum.v1.ScaleServiceRequest\x1a\x16.unum.v1.ServiceChange\x128\n" +
+	"\x05Scale\x12\x1c.unum.v1.ScaleServiceRequest\x1a\x16.unum.v1.ServiceChange\x12=\n" +
+	"\x05Start\x12\x1c.unum.v1.StartServiceRequest\x1a\x16.unum.v1.ServiceChange\x128\n" +
 	"\bRollback\x12\x14.unum.v1.ServiceName\x1a\x16.unum.v1.ServiceChange\x126\n" +
 	"\x06Remove\x12\x14.unum.v1.ServiceName\x1a\x16.unum.v1.ServiceChange\x12=\n" +
 	"\x04Logs\x12\x1b.unum.v1.ServiceLogsRequest\x1a\x16.unum.v1.ServiceOutput0\x01\x123\n" +
@@ -2005,7 +2070,7 @@ func file_services_proto_rawDescGZIP() []byte {
 }
 
 var file_services_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_services_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_services_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
 var file_services_proto_goTypes = []any{
 	(ServiceDependency_Condition)(0), // 0: unum.v1.ServiceDependency.Condition
 	(PutServiceRequest_Mode)(0),      // 1: unum.v1.PutServiceRequest.Mode
@@ -2021,26 +2086,27 @@ var file_services_proto_goTypes = []any{
 	(*ServiceChange)(nil),            // 11: unum.v1.ServiceChange
 	(*ServiceName)(nil),              // 12: unum.v1.ServiceName
 	(*ScaleServiceRequest)(nil),      // 13: unum.v1.ScaleServiceRequest
-	(*ListServicesRequest)(nil),      // 14: unum.v1.ListServicesRequest
-	(*ListServicesResponse)(nil),     // 15: unum.v1.ListServicesResponse
-	(*Service)(nil),                  // 16: unum.v1.Service
-	(*ServiceReplica)(nil),           // 17: unum.v1.ServiceReplica
-	(*ServiceFailure)(nil),           // 18: unum.v1.ServiceFailure
-	(*ServiceLogsRequest)(nil),       // 19: unum.v1.ServiceLogsRequest
-	(*ServiceOutput)(nil),            // 20: unum.v1.ServiceOutput
-	(*durationpb.Duration)(nil),      // 21: google.protobuf.Duration
-	(*ContainerOptions)(nil),         // 22: unum.v1.ContainerOptions
-	(*timestamppb.Timestamp)(nil),    // 23: google.protobuf.Timestamp
-	(*ExecInput)(nil),                // 24: unum.v1.ExecInput
-	(*ExecOutput)(nil),               // 25: unum.v1.ExecOutput
+	(*StartServiceRequest)(nil),      // 14: unum.v1.StartServiceRequest
+	(*ListServicesRequest)(nil),      // 15: unum.v1.ListServicesRequest
+	(*ListServicesResponse)(nil),     // 16: unum.v1.ListServicesResponse
+	(*Service)(nil),                  // 17: unum.v1.Service
+	(*ServiceReplica)(nil),           // 18: unum.v1.ServiceReplica
+	(*ServiceFailure)(nil),           // 19: unum.v1.ServiceFailure
+	(*ServiceLogsRequest)(nil),       // 20: unum.v1.ServiceLogsRequest
+	(*ServiceOutput)(nil),            // 21: unum.v1.ServiceOutput
+	(*durationpb.Duration)(nil),      // 22: google.protobuf.Duration
+	(*ContainerOptions)(nil),         // 23: unum.v1.ContainerOptions
+	(*timestamppb.Timestamp)(nil),    // 24: google.protobuf.Timestamp
+	(*ExecInput)(nil),                // 25: unum.v1.ExecInput
+	(*ExecOutput)(nil),               // 26: unum.v1.ExecOutput
 }
 var file_services_proto_depIdxs = []int32{
 	3,  // 0: unum.v1.ServiceSpec.ports:type_name -> unum.v1.ServicePort
-	21, // 1: unum.v1.ServiceSpec.health_timeout:type_name -> google.protobuf.Duration
-	21, // 2: unum.v1.ServiceSpec.grace:type_name -> google.protobuf.Duration
+	22, // 1: unum.v1.ServiceSpec.health_timeout:type_name -> google.protobuf.Duration
+	22, // 2: unum.v1.ServiceSpec.grace:type_name -> google.protobuf.Duration
 	4,  // 3: unum.v1.ServiceSpec.network:type_name -> unum.v1.ServiceNetwork
-	21, // 4: unum.v1.ServiceSpec.patience:type_name -> google.protobuf.Duration
-	22, // 5: unum.v1.ServiceSpec.container:type_name -> unum.v1.ContainerOptions
+	22, // 4: unum.v1.ServiceSpec.patience:type_name -> google.protobuf.Duration
+	23, // 5: unum.v1.ServiceSpec.container:type_name -> unum.v1.ContainerOptions
 	5,  // 6: unum.v1.ServiceSpec.app:type_name -> unum.v1.ServiceMembership
 	7,  // 7: unum.v1.ServiceSpec.depends_on:type_name -> unum.v1.ServiceDependency
 	6,  // 8: unum.v1.ServiceMembership.networks:type_name -> unum.v1.ServiceAttachment
@@ -2049,30 +2115,32 @@ var file_services_proto_depIdxs = []int32{
 	2,  // 11: unum.v1.PutServiceRequest.spec:type_name -> unum.v1.ServiceSpec
 	9,  // 12: unum.v1.PutServiceRequest.program:type_name -> unum.v1.ServiceProgram
 	8,  // 13: unum.v1.PutServiceRequest.source:type_name -> unum.v1.AppSource
-	16, // 14: unum.v1.ListServicesResponse.services:type_name -> unum.v1.Service
+	17, // 14: unum.v1.ListServicesResponse.services:type_name -> unum.v1.Service
 	2,  // 15: unum.v1.Service.spec:type_name -> unum.v1.ServiceSpec
-	17, // 16: unum.v1.Service.replicas:type_name -> unum.v1.ServiceReplica
-	18, // 17: unum.v1.Service.failure:type_name -> unum.v1.ServiceFailure
-	23, // 18: unum.v1.Service.restart_time:type_name -> google.protobuf.Timestamp
+	18, // 16: unum.v1.Service.replicas:type_name -> unum.v1.ServiceReplica
+	19, // 17: unum.v1.Service.failure:type_name -> unum.v1.ServiceFailure
+	24, // 18: unum.v1.Service.restart_time:type_name -> google.protobuf.Timestamp
 	8,  // 19: unum.v1.Service.source:type_name -> unum.v1.AppSource
-	23, // 20: unum.v1.ServiceFailure.time:type_name -> google.protobuf.Timestamp
-	23, // 21: unum.v1.ServiceOutput.time:type_name -> google.protobuf.Timestamp
+	24, // 20: unum.v1.ServiceFailure.time:type_name -> google.protobuf.Timestamp
+	24, // 21: unum.v1.ServiceOutput.time:type_name -> google.protobuf.Timestamp
 	10, // 22: unum.v1.Services.Put:input_type -> unum.v1.PutServiceRequest
-	14, // 23: unum.v1.Services.List:input_type -> unum.v1.ListServicesRequest
+	15, // 23: unum.v1.Services.List:input_type -> unum.v1.ListServicesRequest
 	13, // 24: unum.v1.Services.Scale:input_type -> unum.v1.ScaleServiceRequest
-	12, // 25: unum.v1.Services.Rollback:input_type -> unum.v1.ServiceName
-	12, // 26: unum.v1.Services.Remove:input_type -> unum.v1.ServiceName
-	19, // 27: unum.v1.Services.Logs:input_type -> unum.v1.ServiceLogsRequest
-	24, // 28: unum.v1.Services.Exec:input_type -> unum.v1.ExecInput
-	11, // 29: unum.v1.Services.Put:output_type -> unum.v1.ServiceChange
-	15, // 30: unum.v1.Services.List:output_type -> unum.v1.ListServicesResponse
-	11, // 31: unum.v1.Services.Scale:output_type -> unum.v1.ServiceChange
-	11, // 32: unum.v1.Services.Rollback:output_type -> unum.v1.ServiceChange
-	11, // 33: unum.v1.Services.Remove:output_type -> unum.v1.ServiceChange
-	20, // 34: unum.v1.Services.Logs:output_type -> unum.v1.ServiceOutput
-	25, // 35: unum.v1.Services.Exec:output_type -> unum.v1.ExecOutput
-	29, // [29:36] is the sub-list for method output_type
-	22, // [22:29] is the sub-list for method input_type
+	14, // 25: unum.v1.Services.Start:input_type -> unum.v1.StartServiceRequest
+	12, // 26: unum.v1.Services.Rollback:input_type -> unum.v1.ServiceName
+	12, // 27: unum.v1.Services.Remove:input_type -> unum.v1.ServiceName
+	20, // 28: unum.v1.Services.Logs:input_type -> unum.v1.ServiceLogsRequest
+	25, // 29: unum.v1.Services.Exec:input_type -> unum.v1.ExecInput
+	11, // 30: unum.v1.Services.Put:output_type -> unum.v1.ServiceChange
+	16, // 31: unum.v1.Services.List:output_type -> unum.v1.ListServicesResponse
+	11, // 32: unum.v1.Services.Scale:output_type -> unum.v1.ServiceChange
+	11, // 33: unum.v1.Services.Start:output_type -> unum.v1.ServiceChange
+	11, // 34: unum.v1.Services.Rollback:output_type -> unum.v1.ServiceChange
+	11, // 35: unum.v1.Services.Remove:output_type -> unum.v1.ServiceChange
+	21, // 36: unum.v1.Services.Logs:output_type -> unum.v1.ServiceOutput
+	26, // 37: unum.v1.Services.Exec:output_type -> unum.v1.ExecOutput
+	30, // [30:38] is the sub-list for method output_type
+	22, // [22:30] is the sub-list for method input_type
 	22, // [22:22] is the sub-list for extension type_name
 	22, // [22:22] is the sub-list for extension extendee
 	0,  // [0:22] is the sub-list for field type_name
@@ -2084,14 +2152,14 @@ func file_services_proto_init() {
 		return
 	}
 	file_containers_proto_init()
-	file_services_proto_msgTypes[17].OneofWrappers = []any{}
+	file_services_proto_msgTypes[18].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_services_proto_rawDesc), len(file_services_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   19,
+			NumMessages:   20,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -21,6 +21,7 @@ const (
 	Services_Put_FullMethodName      = "/unum.v1.Services/Put"
 	Services_List_FullMethodName     = "/unum.v1.Services/List"
 	Services_Scale_FullMethodName    = "/unum.v1.Services/Scale"
+	Services_Start_FullMethodName    = "/unum.v1.Services/Start"
 	Services_Rollback_FullMethodName = "/unum.v1.Services/Rollback"
 	Services_Remove_FullMethodName   = "/unum.v1.Services/Remove"
 	Services_Logs_FullMethodName     = "/unum.v1.Services/Logs"
@@ -38,9 +39,11 @@ type ServicesClient interface {
 	Put(ctx context.Context, in *PutServiceRequest, opts ...grpc.CallOption) (*ServiceChange, error)
 	List(ctx context.Context, in *ListServicesRequest, opts ...grpc.CallOption) (*ListServicesResponse, error)
 	Scale(ctx context.Context, in *ScaleServiceRequest, opts ...grpc.CallOption) (*ServiceChange, error)
+	// Start runs a service that is stopped or has exited, or restarts one that runs. The version stays the same.
+	Start(ctx context.Context, in *StartServiceRequest, opts ...grpc.CallOption) (*ServiceChange, error)
 	Rollback(ctx context.Context, in *ServiceName, opts ...grpc.CallOption) (*ServiceChange, error)
 	Remove(ctx context.Context, in *ServiceName, opts ...grpc.CallOption) (*ServiceChange, error)
-	// Logs streams the output of the replicas, and of the last one that failed, in order of time.
+	// Logs streams the output of the replicas, and of the first and the latest ones that failed, in order of time.
 	Logs(ctx context.Context, in *ServiceLogsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ServiceOutput], error)
 	// Exec runs a command in the container of a replica, for the owner or root.
 	Exec(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ExecInput, ExecOutput], error)
@@ -78,6 +81,16 @@ func (c *servicesClient) Scale(ctx context.Context, in *ScaleServiceRequest, opt
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ServiceChange)
 	err := c.cc.Invoke(ctx, Services_Scale_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *servicesClient) Start(ctx context.Context, in *StartServiceRequest, opts ...grpc.CallOption) (*ServiceChange, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ServiceChange)
+	err := c.cc.Invoke(ctx, Services_Start_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -147,9 +160,11 @@ type ServicesServer interface {
 	Put(context.Context, *PutServiceRequest) (*ServiceChange, error)
 	List(context.Context, *ListServicesRequest) (*ListServicesResponse, error)
 	Scale(context.Context, *ScaleServiceRequest) (*ServiceChange, error)
+	// Start runs a service that is stopped or has exited, or restarts one that runs. The version stays the same.
+	Start(context.Context, *StartServiceRequest) (*ServiceChange, error)
 	Rollback(context.Context, *ServiceName) (*ServiceChange, error)
 	Remove(context.Context, *ServiceName) (*ServiceChange, error)
-	// Logs streams the output of the replicas, and of the last one that failed, in order of time.
+	// Logs streams the output of the replicas, and of the first and the latest ones that failed, in order of time.
 	Logs(*ServiceLogsRequest, grpc.ServerStreamingServer[ServiceOutput]) error
 	// Exec runs a command in the container of a replica, for the owner or root.
 	Exec(grpc.BidiStreamingServer[ExecInput, ExecOutput]) error
@@ -171,6 +186,9 @@ func (UnimplementedServicesServer) List(context.Context, *ListServicesRequest) (
 }
 func (UnimplementedServicesServer) Scale(context.Context, *ScaleServiceRequest) (*ServiceChange, error) {
 	return nil, status.Error(codes.Unimplemented, "method Scale not implemented")
+}
+func (UnimplementedServicesServer) Start(context.Context, *StartServiceRequest) (*ServiceChange, error) {
+	return nil, status.Error(codes.Unimplemented, "method Start not implemented")
 }
 func (UnimplementedServicesServer) Rollback(context.Context, *ServiceName) (*ServiceChange, error) {
 	return nil, status.Error(codes.Unimplemented, "method Rollback not implemented")
@@ -259,6 +277,24 @@ func _Services_Scale_Handler(srv interface{}, ctx context.Context, dec func(inte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Services_Start_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(StartServiceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ServicesServer).Start(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Services_Start_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ServicesServer).Start(ctx, req.(*StartServiceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Services_Rollback_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ServiceName)
 	if err := dec(in); err != nil {
@@ -331,6 +367,10 @@ var Services_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Scale",
 			Handler:    _Services_Scale_Handler,
+		},
+		{
+			MethodName: "Start",
+			Handler:    _Services_Start_Handler,
 		},
 		{
 			MethodName: "Rollback",

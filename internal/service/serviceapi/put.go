@@ -89,6 +89,9 @@ func (sv *Server) put(ctx context.Context, req *api.PutServiceRequest) (*api.Ser
 		s.Wanted = req.Replicas
 		resp.Differences = append(resp.Differences, fmt.Sprintf("replicas: %d -> %d", was.Wanted, s.Wanted))
 	}
+	if req.Mode != api.PutServiceRequest_UPDATE {
+		s.Resume = new(s.Wanted)
+	}
 	resp.Version = s.Current.Number
 	if err := sv.check(ctx, was, s, others); err != nil || !updated && s.Wanted == was.Wanted && s.Source.Stamp == was.Source.Stamp {
 		return resp, err

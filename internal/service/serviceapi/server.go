@@ -182,6 +182,9 @@ func (sv *Server) change(ctx context.Context, name, act string, edit func(*servi
 // Scale implements api.ServicesServer.
 func (sv *Server) Scale(ctx context.Context, req *api.ScaleServiceRequest) (*api.ServiceChange, error) {
 	return sv.change(ctx, req.Name, "scale service", func(s *servicestate.Service) error {
+		if s.Wanted > 0 {
+			s.Resume = new(s.Wanted)
+		}
 		s.Wanted, s.Crashes = req.Replicas, 0
 		s.Current.Run = servicestate.Run{Released: s.Current.Run.Released && s.Wanted > 0}
 		return nil

@@ -38,6 +38,10 @@ type Service struct {
 	Awaits string `cbor:"22,keyasint,omitempty"` // describes the dependency that delays the current version
 
 	Stopped []ids.Job `cbor:"60,keyasint,omitempty"` // the last replicas, until others start; their output is still shown
+	// FailedJobs are the first replica that has failed since the service was last stable, and the latest ones.
+	FailedJobs []ids.Job `cbor:"171,keyasint,omitempty"`
+	// Resume is what Wanted becomes when a stopped service starts. It is nil if release 0.4 has stopped the service.
+	Resume *uint32 `cbor:"170,keyasint,omitempty"`
 
 	LastWriter string `cbor:"40,keyasint,omitempty"` // the Version.Writer or AppImage that has run most recently
 
@@ -130,7 +134,7 @@ type Replica struct {
 	Version  uint64  `cbor:"2,keyasint"`
 	Retiring bool    `cbor:"3,keyasint,omitempty"`  // it gets no new connections, and is then stopped; never reset
 	Ready    bool    `cbor:"4,keyasint,omitempty"`  // it has been healthy for a while, at some time
-	Replace  bool    `cbor:"5,keyasint,omitempty"`  // it is to make way for a replica on another node
+	Replace  bool    `cbor:"5,keyasint,omitempty"`  // it is to make way for a successor, after a restart or on another node
 	Restarts uint64  `cbor:"10,keyasint,omitempty"` // of its job, as far as Service.Restarts counts them
 }
 
