@@ -25,10 +25,11 @@ func (m *Manager) newDrivers() (err error) {
 			r, err := cfg.Registry.Get(ctx, id)
 			return errs.Has(err, errs.NotFound) || err == nil && r.State != jobstate.Running
 		}})
+	m.containers = &runc.Driver{Self: cfg.Self, Process: m.process, Log: cfg.Log, Dir: cfg.Dir, Mount: cfg.Mount, Space: cfg.Output, Heirs: cfg.Heirs}
 	m.drivers = map[string]driver.Driver{
 		"":                m.process,
 		vm.Name:           &vm.Driver{Self: cfg.Self, Process: m.process, Patience: cfg.Patience, Mount: cfg.Mount, Local: func(ino ids.Inode) bool { return cfg.Tree != nil && cfg.Tree.Local(ino) }},
-		container.Driver:  &runc.Driver{Self: cfg.Self, Process: m.process, Log: cfg.Log, Dir: cfg.Dir, Mount: cfg.Mount, Space: cfg.Output},
+		container.Driver:  m.containers,
 		jobapi.WasmDriver: wasm.Driver{Driver: m.process},
 	}
 	return err

@@ -24,8 +24,10 @@ import (
 	"github.com/unum-os/unum/internal/fs/client/authors"
 	"github.com/unum-os/unum/internal/fs/hostfs"
 	"github.com/unum-os/unum/internal/job/checkpoint"
+	"github.com/unum-os/unum/internal/job/container"
 	"github.com/unum-os/unum/internal/job/driver"
 	"github.com/unum-os/unum/internal/job/driver/process"
+	"github.com/unum-os/unum/internal/job/driver/runc"
 	"github.com/unum-os/unum/internal/job/gather"
 	"github.com/unum-os/unum/internal/job/ipam"
 	"github.com/unum-os/unum/internal/job/jobapi"
@@ -76,6 +78,8 @@ type ManagerConfig struct {
 	GPUs GPUSource
 	// Secrets returns the values of a user's secrets. Nil: there are none.
 	Secrets func(owner uint32, names []string) (map[string][]byte, error)
+	// Heirs says which writable layers of containers this node keeps; see runc.Driver. Nil: none.
+	Heirs func(ctx context.Context, current bool) (container.Heirs, error)
 	// Socket, when set, becomes UNUM_SOCKET of the programs started here.
 	Socket string
 	// Secure makes safe what programs here have written to the tree since an
@@ -163,6 +167,7 @@ type Manager struct {
 	count *counts
 
 	drivers     map[string]driver.Driver // see drivers.go
+	containers  *runc.Driver             // one of them; it keeps writable layers for later jobs
 	process     *process.Driver          // one of them; its shims reattach through the control socket
 	moves       *migrate.Service
 	checkpoints *checkpoint.Service

@@ -11,6 +11,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/job/container"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/proto"
 )
@@ -65,6 +66,11 @@ func (m *Manager) startWaiting(j *job, r *jobstate.Job) error {
 	}
 	go func() {
 		defer leave()
+		if j.l.Driver == container.Driver {
+			if err := m.containers.Inherit(base); err != nil {
+				m.cfg.Log.Warn("cannot find a container's earlier writable layer", "job", j.l.Job, "err", err)
+			}
+		}
 		for _, n := range r.Before {
 			if !j.awaitCondition(base, func(ctx context.Context) bool { return m.Fenced(ctx, n, j.l.Job, j.l.Incarnation-1) }) {
 				return

@@ -122,7 +122,7 @@ func (j *job) startFailed(err error) *proto.Ending {
 
 // specOf returns the part of a driver's specification that is the same for every use.
 func specOf(l *proto.Launch) *driver.Spec {
-	return &driver.Spec{Program: l.Program, User: l.As.Here, Options: l.Options, Limits: l.Limits, Network: l.Net, Server: l.Replica != nil}
+	return &driver.Spec{Program: l.Program, User: l.As.Here, Options: l.Options, Limits: l.Limits, Network: l.Net, Server: l.Replica != nil, Incarnation: l.Incarnation}
 }
 
 // explain turns a driver's refusal into a job's end.

@@ -94,6 +94,8 @@ type Spec struct {
 	Network *jobstate.Network // nil: the node's
 	Server  bool              // it is a replica of a service
 
+	Incarnation ids.Incarnation // of the job
+
 	Options  []byte     // proto.Launch.Options
 	Incoming []byte     // from Live.Describe: the task does not run, but waits for Receive
 	Files    []*os.File // a process inherits them, as Program.Pipes says or else from shim.FirstFile on; the caller closes them

@@ -73,7 +73,7 @@ func (c *plan) config(prepared *monitor.Prepared) (*specs.Spec, error) {
 
 func (c *plan) process(prepared *monitor.Prepared) *specs.Process {
 	who := prepared.User
-	p := &specs.Process{Terminal: c.Options.TTY, Cwd: cmp.Or(string(c.program.Cwd), "/"), Rlimits: c.rlimits,
+	p := &specs.Process{Terminal: c.Options.TTY, Cwd: cmp.Or(string(c.program.Cwd), "/"), Rlimits: c.rlimits, OOMScoreAdj: new(0),
 		User: specs.User{UID: who.UID, GID: who.GID, AdditionalGids: who.Groups}, Capabilities: &specs.LinuxCapabilities{},
 		Env: []string{"HOSTNAME=" + c.Options.Hostname, "HOME=" + prepared.Home}}
 	if !c.SingleUser() { // a process that is not the container's root loses all but the bounding set at execve

@@ -6,9 +6,10 @@
 //
 // Invariants:
 //   - runc touches an image that an ordinary user can change only from within a user namespace.
-//   - A container's writable layer is named after its job and shim, so no later container gets it.
+//   - A writable layer is idle between two containers. It passes only to the run that the cluster state names as the heir
+//     of its last run, so a layer never returns after its replica has run elsewhere.
 //
-// Failures: containers survive the daemon. The next daemon removes the layers of all others.
+// Failures: containers survive the daemon, and idle layers survive the machine. Without a quorum, no idle layer is removed.
 package runc
 
 import (
@@ -20,11 +21,13 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/job/container"
 	"github.com/unum-os/unum/internal/job/driver"
 	"github.com/unum-os/unum/internal/job/driver/runc/monitor"
 	"github.com/unum-os/unum/internal/job/jobapi"
@@ -42,10 +45,16 @@ type Driver struct {
 	Dir     string     // the node's data directory
 	Mount   string     // of the shared file system
 	Space   logs.Bound // says when the data directory is nearly full
+	// Heirs returns the layers that this node keeps. With current, it first waits for the latest cluster state.
+	// Nil: every layer ends with its container.
+	Heirs func(ctx context.Context, current bool) (container.Heirs, error)
 
 	stale    map[string]bool // the layers that Open has found, and no recovered task uses
 	stopping context.Context
 	stop     context.CancelFunc
+
+	mu   sync.Mutex       // guards idle, and the labels on disk
+	idle map[string]label // the layers that no container uses, by path
 }
 
 // Find returns the path of runc.
@@ -79,16 +88,10 @@ func CheckDisk(dir string) error {
 	return nil
 }
 
-func (d *Driver) layers() string { return filepath.Join(d.Dir, "containers") }
-
-func (d *Driver) layerOf(id ids.Job, h driver.Handle) string {
-	return filepath.Join(d.layers(), fmt.Sprintf("%d.%d.%d", id, h.PID, h.Born))
-}
-
 // Open implements driver.Driver.
 func (d *Driver) Open() error {
 	d.stopping, d.stop = context.WithCancel(context.Background())
-	d.stale = map[string]bool{}
+	d.stale, d.idle = map[string]bool{}, map[string]label{}
 	entries, err := os.ReadDir(d.layers())
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		d.Log.Warn("cannot list the writable layers of containers", "err", err)
@@ -106,6 +109,7 @@ func (d *Driver) Recover(id ids.Job, dir string, h driver.Handle) (driver.Task, 
 	if layer := d.layerOf(id, h); d.stale[layer] {
 		delete(d.stale, layer)
 		t.layer = layer
+		t.Spare()
 	}
 	close(t.started)
 	return t, alive
@@ -114,19 +118,11 @@ func (d *Driver) Recover(id ids.Job, dir string, h driver.Handle) (driver.Task, 
 // Serve implements driver.Driver.
 func (d *Driver) Serve(ctx context.Context) {
 	context.AfterFunc(ctx, d.stop)
-	go d.guardSpace(ctx)
 	for layer := range d.stale {
-		d.remove(layer)
+		d.release(layer)
 	}
-}
-
-// remove deletes a layer in the background, because a large one must not delay the container's successor.
-func (d *Driver) remove(layer string) {
-	go func() {
-		if err := os.RemoveAll(layer); err != nil {
-			d.Log.Warn("cannot remove a container's writable layer", "err", err)
-		}
-	}()
+	go d.guardSpace(ctx)
+	go d.sweepLayers(ctx)
 }
 
 // Close implements driver.Driver. The next daemon completes the removals.

@@ -27,6 +27,7 @@ type plan struct {
 	monitor.Plan
 	program jobapi.Program
 	plain   bool // it has no options and no mounts
+	origin  origin
 
 	init         string // the path of process 1, if that is not the program
 	capabilities []string
@@ -57,6 +58,7 @@ func (d *Driver) plan(spec *driver.Spec) (*plan, error) {
 	} else if user, _, _ := strings.Cut(l.Options.User, ":"); c.HasUserNamespace() && !shim.PulledByRoot(c.Image) && user != fmt.Sprint(c.User.UID) {
 		c.Subordinate.First, c.Subordinate.Count = container.Subordinate(l.Owner)
 	}
+	c.origin = origin{Service: l.Name, Owner: l.Owner, Image: c.Image, UID: c.User.UID, GID: c.User.GID, Subordinate: c.Subordinate.First}
 	if spec.Root.Mounts != nil {
 		c.Mounts = new(*spec.Root.Mounts)
 		c.Mounts.Subordinate = c.Subordinate

@@ -48,6 +48,7 @@ type rig struct {
 	user  idmap.IDs
 	image jobapi.ImageConfig
 	jobs  ids.Job
+	heirs func(context.Context, bool) (container.Heirs, error) // for the next driver
 }
 
 func newRig(t *testing.T, user idmap.IDs) *rig {
@@ -79,7 +80,7 @@ func (r *rig) openDriver() {
 	r.must(err)
 	r.must(p.Open())
 	r.Cleanup(p.Close)
-	r.d = &Driver{Self: 1, Process: p, Log: slog.Default(), Dir: r.top + "/data", Mount: r.top + "/shared"}
+	r.d = &Driver{Self: 1, Process: p, Log: slog.Default(), Dir: r.top + "/data", Mount: r.top + "/shared", Heirs: r.heirs}
 	r.must(r.d.Open())
 }
 
@@ -135,6 +136,7 @@ func (r *rig) try(o container.Options, script string, edits ...func(*driver.Spec
 		t.Kill()
 		t.Reap(nil)
 		streams.Close()
+		t.d.condemn(t.layer)
 		testenv.Await(r, "the removal of the layer", func() bool { return !exists(t.layer) })
 	})
 	_, err = t.Start(spec)

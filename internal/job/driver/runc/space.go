@@ -34,7 +34,7 @@ func (d *Driver) guardSpace(ctx context.Context) {
 	}
 }
 
-// evictLargest ends the container with the largest layer, if that exceeds size.
+// evictLargest frees the largest layer, if that exceeds size, and ends its container.
 func (d *Driver) evictLargest(ctx context.Context, size int64) {
 	var largest string
 	entries, _ := os.ReadDir(d.layers()) // the first container creates it
@@ -47,14 +47,30 @@ func (d *Driver) evictLargest(ctx context.Context, size int64) {
 	if largest == "" {
 		return
 	}
+	if l, wasIdle := d.condemn(largest); wasIdle {
+		d.Log.Warn("removing the writable layer of a stopped container to free disk space", "service", l.Origin.Service, "bytes", size)
+		return
+	}
 	conn, err := dialMonitor(ctx, largest)
 	if err != nil {
-		return // it has ended, and its layer is being removed
+		return // it is starting, or its layer is being removed
 	}
 	defer conn.Close()
 	why := fmt.Sprintf("the disk of node %v is nearly full, and the container has written %d MiB outside its mounts", d.Self, size>>20)
 	err = shim.Write(conn, monitor.Request{Kill: why})
 	d.Log.Warn("ending a container to free disk space", "layer", largest, "bytes", size, "err", err)
+}
+
+// condemn removes a layer if it is idle, and otherwise has it removed when its container ends.
+func (d *Driver) condemn(layer string) (l label, wasIdle bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if l, wasIdle = d.idle[layer]; wasIdle {
+		d.discard(layer)
+	} else {
+		_ = os.Remove(filepath.Join(layer, labelFile)) // or else the next search finds the layer idle
+	}
+	return l, wasIdle
 }
 
 func diskUsage(dir string) (bytes int64) {

@@ -39,6 +39,7 @@ type abilities interface {
 	driver.Suspendable
 	driver.Freezable
 	LimitProcesses(most int) error
+	Spare()
 	Processes() []int
 }
 
@@ -71,9 +72,13 @@ func monitorSpec(spec *driver.Spec) *driver.Spec {
 
 func (t *task) Start(spec *driver.Spec) (started driver.Started, err error) {
 	c, err := t.d.plan(spec)
+	run := container.Run{Job: t.id, Incarnation: spec.Incarnation}
 	if c != nil {
-		err = t.startMonitor(c, monitorSpec(spec))
+		err = t.startMonitor(c, run, monitorSpec(spec))
 	} else if err == nil {
+		t.d.mu.Lock()
+		t.d.discardRun(run)
+		t.d.mu.Unlock()
 		started, err = t.abilities.Start(spec)
 	}
 	if err != nil {
@@ -84,11 +89,13 @@ func (t *task) Start(spec *driver.Spec) (started driver.Started, err error) {
 	return started, err
 }
 
-func (t *task) startMonitor(c *plan, spec *driver.Spec) error {
+func (t *task) startMonitor(c *plan, run container.Run, spec *driver.Spec) error {
 	t.layer = t.d.layerOf(t.id, t.Handle())
-	if c.Dir = t.layer; os.MkdirAll(c.Dir, 0o700) != nil {
-		return t.d.refusal(true, fmt.Errorf("cannot create its writable layer in %s", t.d.layers()))
+	c.Dir = t.layer
+	if err := t.d.acquire(t.layer, label{run, c.origin}); err != nil {
+		return t.d.refusal(true, fmt.Errorf("cannot create its writable layer: %w", err))
 	}
+	t.Spare()
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
 		return os.NewSyscallError("socketpair", err)
@@ -156,11 +163,21 @@ func (t *task) Signal(tell jobapi.Tell) error {
 	return t.abilities.Signal(tell)
 }
 
+// Wait blames the memory limit for a container's end only if the first process was killed. As under Docker, a container
+// outlives its other processes.
+func (t *task) Wait(ctx context.Context, stopped func(*jobapi.Stopped)) (driver.Exit, error) {
+	exit, err := t.abilities.Wait(ctx, stopped)
+	if s := exit.Status; t.layer != "" && s != nil && s.Signal != int(unix.SIGKILL) && s.Code != jobapi.CodeSignal+int(unix.SIGKILL) {
+		exit.OverLimit, exit.Starved = false, exit.Starved && s.Code != 0
+	}
+	return exit, err
+}
+
 func (t *task) Reap(giveUp <-chan struct{}) time.Duration {
 	cpu := t.abilities.Reap(giveUp)
 	if t.layer != "" && !t.reaped {
 		t.reaped = true
-		t.d.remove(t.layer)
+		t.d.release(t.layer)
 	}
 	return cpu
 }

@@ -144,6 +144,26 @@ func TestLimits(t *testing.T) {
 	r.same(j.await("limited").stop(), "15")
 }
 
+func TestMemoryLimitKillsOneProcess(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Services)
+	const hog = "dd if=/dev/zero of=/dev/null bs=80M count=1; echo $?; cat /proc/self/oom_score_adj; "
+	for _, user := range []idmap.IDs{{}, ana} {
+		r := newRig(t, user)
+		limit := func(s *driver.Spec) { s.Limits.Memory = 16 << 20 }
+		j := r.start(options{Confined: true}, hog+"sleep 2; echo survived", limit) // the driver looks several times meanwhile
+		exit := j.wait()
+		r.same(fmt.Sprint(j.output("out"), exit.OverLimit, exit.Starved, exit.Status.Code), "137 0 survived false false 0")
+
+		j = r.start(options{Confined: true}, "until [ -e /go ]; do sleep 0.1; done; "+hog+"sleep 2; exit 3", limit)
+		r.openDriver()
+		recovered, _ := r.d.Recover(j.id, j.dir, j.Handle())
+		j.task = recovered.(*task)
+		r.same(j.exec(command{}, "cat /proc/self/oom_score_adj; touch /go"), "0 | | 0")
+		exit = j.wait()
+		r.same(fmt.Sprint(exit.OverLimit, exit.Starved, exit.Status.Code), "false true 3")
+	}
+}
+
 func TestLargestLayerIsEvicted(t *testing.T) {
 	r := newRig(t, idmap.IDs{})
 	small := r.start(options{}, "head -c 2000000 /dev/zero > /f; "+traps).await("ready")

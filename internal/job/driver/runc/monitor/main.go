@@ -24,6 +24,9 @@ import (
 // spareThreads are started in advance, because the Go runtime dies if the container's process limit denies it one.
 const spareThreads = 8
 
+// oomScore makes the monitor the last process that the memory limit kills. runc resets it for the container's processes.
+const oomScore = "-999"
+
 // maxSignals bounds the signals that wait to be forwarded.
 const maxSignals = 64
 
@@ -62,6 +65,7 @@ func Main() int {
 }
 
 func (m *monitor) start(daemon *os.File, signals chan<- os.Signal) (_ *process, err error) {
+	_ = os.WriteFile("/proc/self/oom_score_adj", []byte(oomScore), 0) // without CAP_SYS_RESOURCE, only its small size protects it
 	if m.Options.PidsLimit > 0 {
 		reserveThreads()
 	}

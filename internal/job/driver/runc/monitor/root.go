@@ -19,7 +19,7 @@ import (
 	"github.com/unum-os/unum/internal/job/shim"
 )
 
-// mountRoot mounts a writable layer over the image.
+// mountRoot mounts the writable layer over the image. It creates the layer unless an earlier container has left one.
 func (m *monitor) mountRoot() error {
 	lower, err := shim.OpenImage(m.Image, m.User)
 	if err != nil {
@@ -31,15 +31,28 @@ func (m *monitor) mountRoot() error {
 		return err
 	}
 	defer dir.Close()
-	layer := fdPath(int(dir.Fd()))
-	if err := errors.Join(m.readImageConfig(), m.makeLayer(layer), os.Mkdir(Rootfs, 0o755)); err != nil {
+	layer := int(dir.Fd())
+	if err := errors.Join(m.readImageConfig(), os.Mkdir(Rootfs, 0o755)); err != nil {
 		return err
 	}
-	// No layer is used after a crash, so it need not be synced. With metacopy, whoever can change the image could
-	// later put somebody else's file under the new owner.
-	features, flags := "volatile,index=off,metacopy=off,redirect_dir=nofollow", uintptr(0)
+	if err = unix.Access(fdPath(layer)+"/upper", unix.F_OK); err == unix.ENOENT {
+		err = m.createLayer(lower, layer)
+	}
+	if err != nil {
+		return err
+	}
+	if m.root, err = m.mountOverlay(lower, layer, "upper", ""); err == nil && m.SingleUser() {
+		shim.AddAccounts(m.root, m.User, m.Home)
+	}
+	return err
+}
+
+// mountOverlay mounts the directory upper of the layer at Rootfs, and opens that. more are further mount options.
+func (m *monitor) mountOverlay(lower, layer int, upper, more string) (root int, _ error) {
+	// With metacopy, whoever can change the image could later put somebody else's file under the new owner.
+	features, flags := "index=off,metacopy=off,redirect_dir=nofollow", uintptr(0)
 	if shim.PulledByRoot(m.Image) {
-		features = "volatile,index=off,metacopy=on,redirect_dir=on"
+		features = "index=off,metacopy=on,redirect_dir=on"
 	}
 	if !m.Options.Privileged {
 		flags |= unix.MS_NODEV
@@ -47,18 +60,39 @@ func (m *monitor) mountRoot() error {
 	if m.SingleUser() {
 		flags |= unix.MS_NOSUID
 	}
-	options := fmt.Sprintf("lowerdir=%s,upperdir=%s/upper,workdir=%[2]s/work,%s", fdPath(lower), layer, features)
-	if err := unix.Mount("image", Rootfs, "overlay", flags, options); err != nil {
-		return fmt.Errorf("mount overlayfs with its writable layer in %s: %w", m.Dir, err)
+	work := fdPath(layer) + "/work" // the kernel refuses one that a volatile mount has used
+	if err := cmp.Or(os.RemoveAll(work), os.Mkdir(work, 0o700)); err != nil {
+		return -1, err
 	}
-	if m.root, err = unix.Open(Rootfs, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0); err != nil {
+	options := fmt.Sprintf("lowerdir=%s,upperdir=%s/%s,workdir=%s,%s%s", fdPath(lower), fdPath(layer), upper, work, features, more)
+	if err := unix.Mount("image", Rootfs, "overlay", flags, options); err != nil {
+		return -1, fmt.Errorf("mount overlayfs with its writable layer in %s: %w", m.Dir, err)
+	}
+	return unix.Open(Rootfs, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+}
+
+// createLayer prepares the upper directory under another name, so that no container gets an incomplete one.
+func (m *monitor) createLayer(lower, layer int) error {
+	const draft = "draft"
+	path := fdPath(layer) + "/" + draft
+	if err := cmp.Or(os.RemoveAll(path), m.makeUpper(path)); err != nil {
 		return err
 	}
-	if m.SingleUser() {
-		shim.AddAccounts(m.root, m.User, m.Home)
-		return nil
+	if !m.SingleUser() {
+		root, err := m.mountOverlay(lower, layer, draft, ",volatile") // or else the kernel would sync each file that it copies
+		if err != nil {
+			return err
+		}
+		if err := cmp.Or(attrs.Apply(m.Image, root, m.mapping()), unix.Close(root), os.NewSyscallError("umount", unix.Unmount(Rootfs, 0))); err != nil {
+			return err
+		}
 	}
-	return attrs.Apply(m.Image, m.root, m.mapping())
+	if m.Subordinate.Count > 0 { // only then were the contents of files copied
+		if err := unix.Syncfs(layer); err != nil {
+			return os.NewSyscallError("syncfs", err)
+		}
+	}
+	return os.Rename(path, fdPath(layer)+"/upper")
 }
 
 func (m *monitor) readImageConfig() error {
@@ -73,21 +107,19 @@ func (m *monitor) readImageConfig() error {
 	})
 }
 
-// makeLayer creates the directories of the overlay. A container that is not confined can always write to /tmp and /run,
-// like any job with an image.
-func (m *monitor) makeLayer(layer string) (err error) {
+// makeUpper creates the upper directory of the overlay. A container that is not confined can always write to /tmp and
+// /run, like any job with an image.
+func (m *monitor) makeUpper(upper string) (err error) {
 	uid, gid := m.mapping().Of(0, 0)
-	mkdir := func(name string, mode uint32) {
-		path := layer + "/" + name
+	mkdir := func(path string, mode uint32) {
 		err = cmp.Or(err, os.Mkdir(path, 0o700), os.Chown(path, int(uid), int(gid)), unix.Chmod(path, mode))
 	}
-	mkdir("work", 0o700)
-	mkdir("upper", 0o755)
+	mkdir(upper, 0o755)
 	if !m.Options.Confined {
-		mkdir("upper/tmp", 0o1777)
+		mkdir(upper+"/tmp", 0o1777)
 	}
 	if m.SingleUser() || !m.Options.Confined && m.image.User.UID != 0 {
-		mkdir("upper/run", 0o1777)
+		mkdir(upper+"/run", 0o1777)
 	}
 	return err
 }
