@@ -22,6 +22,8 @@ const (
 	stopPoll = 50 * time.Millisecond
 	// signalRetry is the pause before a signal that failed, or SIGKILL, is sent again.
 	signalRetry = 500 * time.Millisecond
+	// lastDrain bounds the drain of a service's last replica, during which no new connection is served.
+	lastDrain = 2 * time.Second
 )
 
 // followRetirements begins to stop the replicas that the record shows as retiring, and notes those that are fenced.
@@ -36,9 +38,10 @@ func (l *term) followRetirements(ctx context.Context, s *Status, t *tracked) {
 		if fenced == nil {
 			fenced = new(atomic.Bool)
 			o, v := s.Observed[r.Job], cmp.Or(s.VersionOf(&r), &s.Current)
+			limit := drainLimit(s, v.Grace)
 			l.retiring.Go(func() {
 				if v.Listens() && !s.VM && o.Condition != rollout.Waiting && o.Condition != rollout.Ended {
-					l.drain(ctx, o.Node, r.Job, v.Grace)
+					l.drain(ctx, o.Node, r.Job, limit)
 				}
 				end, ok := l.stop(ctx, r.Job, v.Grace)
 				fenced.Store(ok && l.fence(ctx, r.Job, &end))
@@ -51,8 +54,19 @@ func (l *term) followRetirements(ctx context.Context, s *Status, t *tracked) {
 	}
 }
 
-func (c *Controller) drain(ctx context.Context, n ids.Node, job ids.Job, grace time.Duration) {
-	ctx, cancel := context.WithTimeout(ctx, grace)
+// drainLimit returns how long a retiring replica may keep its connections before it gets SIGTERM. That is its grace
+// period only if another replica takes the new connections meanwhile.
+func drainLimit(s *Status, grace time.Duration) time.Duration {
+	for _, r := range s.Replicas {
+		if c := s.Observed[r.Job].Condition; !r.Retiring && c != rollout.Waiting && c < rollout.Ended {
+			return grace
+		}
+	}
+	return min(grace, lastDrain)
+}
+
+func (c *Controller) drain(ctx context.Context, n ids.Node, job ids.Job, limit time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	if err := c.cfg.Drain(ctx, n, job); err != nil {
 		c.cfg.Log.Debug("stopping a replica that may still have connections", "job", uint64(job), "err", err)
