@@ -17,6 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/job/jobnet"
 	"github.com/unum-os/unum/internal/service/endpoints"
+	"github.com/unum-os/unum/internal/service/servicestate"
 )
 
 const (
@@ -29,7 +30,8 @@ const (
 // check returns why a replica fails its health check, or nil.
 func (c Config) check(ctx context.Context, r *endpoints.Replica) error {
 	ports := checkedPorts(r)
-	if len(ports) == 0 {
+	// Compose files often publish a TCP port beside the UDP port on which the server works.
+	if len(ports) == 0 || r.AnyPort && r.Health == "" && slices.ContainsFunc(r.Ports, func(p servicestate.Port) bool { return p.UDP }) {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, checkLimit)

@@ -72,6 +72,8 @@ func TestDefaultCheckNeverConnects(t *testing.T) {
 			{endpoints.Replica{Ports: ports{{Target: 81}}}, "does not accept"},
 			{endpoints.Replica{Ports: ports{{Target: 443}, {Target: 80}}}, "nothing listens on its port 443"},
 			{endpoints.Replica{Ports: ports{{Target: 443}, {Target: 80}}, AnyPort: true}, "<nil>"},
+			{endpoints.Replica{Ports: ports{{Target: 53}, {Target: 53, UDP: true}}, AnyPort: true}, "<nil>"},
+			{endpoints.Replica{Ports: ports{{Target: 53}}, AnyPort: true}, "nothing listens on its port 53"},
 			{endpoints.Replica{Hosts: []servicestate.Host{{Port: 82}}}, "nothing listens on its port 82"},
 			{endpoints.Replica{Ports: ports{{Target: 80}}, Health: "/"}, "dialed"},
 		} {

@@ -14,16 +14,18 @@ import (
 )
 
 const (
-	// replicaWait is how long a connection waits for a healthy replica. It covers the restart of a single instance
+	// replicaWait is how long a connection waits for a replica that listens. It covers the restart of a single instance
 	// on another node.
 	replicaWait = 30 * time.Second
+	// healthyWait is how long a connection waits for a replica that is slow to answer, before it takes an unhealthy one.
+	healthyWait = time.Second
 	// attemptLimit bounds the attempt to connect to one replica.
 	attemptLimit = 3 * time.Second
 	// hedgeAfter is the time after which the next replica is tried as well. A waiting connection looks for one as often.
 	hedgeAfter = 100 * time.Millisecond
 	// retryAfter is the pause between the attempts of all connections on a target that fails.
 	retryAfter = 50 * time.Millisecond
-	// avoidFor is how long a target that failed or was slow is tried only after the others.
+	// avoidFor is how long a target that failed, was slow or was unhealthy is tried only after the others.
 	avoidFor = time.Second
 	// localBonus is how many more connections a local replica gets than one on another node, which costs a hop.
 	localBonus = 4
@@ -35,7 +37,7 @@ type target struct {
 	port   uint16                    // of the replica
 	legs   atomic.Int64              // including attempts
 	failed atomic.Pointer[time.Time] // the last failure, or retry after one; nil after a success
-	slow   atomic.Pointer[time.Time] // when an attempt last had to be hedged
+	slow   atomic.Pointer[time.Time] // when an attempt last had to be hedged, or found the replica unhealthy
 	gone   atomic.Bool               // it is no longer among the port's targets
 }
 
@@ -74,7 +76,7 @@ func (pt *port) pick(trying, out []*target) (best *target) {
 type leg struct {
 	end
 	target   *target
-	ruledOut bool // the failure is a prompt answer to a peer, not a fault
+	ruledOut error // unhealthy, or for a peer notListening: a prompt answer, not a fault
 }
 
 func (l leg) release(clean bool) {
@@ -93,12 +95,13 @@ var errLeaving = errors.New("the daemon is restarting")
 // maxAttempts bounds the concurrent attempts of one connection.
 const maxAttempts = 3
 
-// connect returns a leg to the replica that accepts first, or declined if none does in time. A peer gets an unhealthy
-// replica if no healthy one listens, and notListening if none does.
+// connect returns a leg to the replica that accepts first, or declined if none does in time. It takes an unhealthy
+// replica if no healthy one accepts, because the health check itself may be broken. A peer gets notListening if no
+// replica listens.
 func (pt *port) connect(ctx context.Context, client netip.Addr, abandoned func() bool) (leg, error) {
 	var trying, out []*target
 	req := request{Call: jobnet.Call{Client: client, Peer: pt.via.Peer != 0}}
-	req.anyHealth = req.Peer && len(pt.routes.Load().targets) == 1
+	req.anyHealth = len(pt.routes.Load().targets) == 1
 	results := make(chan leg, maxAttempts)
 	defer func() {
 		for range trying {
@@ -109,6 +112,16 @@ func (pt *port) connect(ctx context.Context, client netip.Addr, abandoned func()
 			})
 		}
 	}()
+	tryNext := func() {
+		if len(trying) == maxAttempts {
+			return
+		}
+		if t := pt.pick(trying, out); t != nil {
+			trying = append(trying, t)
+			t.legs.Add(1)
+			go func(req request) { results <- pt.attempt(ctx, t, req) }(req)
+		}
+	}
 	hedge := time.NewTimer(hedgeAfter)
 	defer hedge.Stop()
 	for began := time.Now(); pt.proxy.mayWait(began) && !pt.routes.Load().service.Stopped; hedge.Reset(hedgeAfter) {
@@ -118,25 +131,20 @@ func (pt *port) connect(ctx context.Context, client netip.Addr, abandoned func()
 		if time.Since(began) >= pt.proxy.wait && abandoned() { // such requests would pile up during a long outage
 			break
 		}
-		if len(out) > 0 && !slices.ContainsFunc(pt.routes.Load().targets, func(t *target) bool { return !slices.Contains(out, t) }) {
-			if req.anyHealth {
-				return leg{}, notListening
-			}
-			req.anyHealth, out = true, nil
+		if req.anyHealth && len(out) > 0 && !slices.ContainsFunc(pt.routes.Load().targets, func(t *target) bool { return !slices.Contains(out, t) }) {
+			return leg{}, notListening
 		}
-		if len(trying) < maxAttempts {
-			if t := pt.pick(trying, out); t != nil {
-				trying = append(trying, t)
-				t.legs.Add(1)
-				go func(req request) { results <- pt.attempt(ctx, t, req) }(req)
-			}
+		tryNext()
+		if !req.anyHealth && len(out) > 0 && (len(trying) == 0 || time.Since(began) > healthyWait) {
+			req.anyHealth, out = true, nil
+			tryNext()
 		}
 		select {
 		case l := <-results:
 			trying = slices.DeleteFunc(trying, func(t *target) bool { return t == l.target })
 			if l.end != nil {
 				return l, nil
-			} else if l.ruledOut {
+			} else if l.ruledOut == notListening || l.ruledOut == unhealthy && !req.anyHealth {
 				out = append(out, l.target)
 			}
 		case now := <-hedge.C:
@@ -161,10 +169,13 @@ func (pt *port) attempt(ctx context.Context, t *target, req request) leg {
 	} else {
 		e, err = p.dialRemote(ctx, t.Node, req)
 	}
-	if req.Peer && (err == notListening || err == unhealthy) {
+	if err == unhealthy || req.Peer && err == notListening {
+		if err == unhealthy {
+			t.slow.Store(new(time.Now()))
+		}
 		t.failed.Store(nil)
 		t.legs.Add(-1)
-		return leg{target: t, ruledOut: true}
+		return leg{target: t, ruledOut: err}
 	} else if err != nil {
 		p.cfg.Log.Debug("a replica did not accept a connection", "service", pt.service, "job", t.Job, "err", err)
 		t.failed.Store(new(time.Now()))

@@ -166,14 +166,11 @@ func post(c net.Conn, body string) (answer string, closing bool, err error) {
 	return string(b), resp.Close, err
 }
 
-func TestWaitsForHealth(t *testing.T) {
+func TestWaitsForAReplica(t *testing.T) {
 	r := newRig(t)
 	c := r.dial(1)
 	r.awaitConnections(1, 1)
-	var ready atomic.Bool
-	r.add(2, "/", web("a", &ready).Serve)
-	testenv.Await(t, "the unhealthy replica's node declines", func() bool { return r.nodes[1].allPorts()[0].routes.Load().targets[0].failed.Load() != nil })
-	ready.Store(true)
+	r.add(2, "", web("a", nil).Serve)
 	if got, _, err := post(c, "1"); got != "a1" || err != nil {
 		t.Errorf("%q, %v", got, err)
 	}

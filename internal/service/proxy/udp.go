@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -27,8 +28,13 @@ type flow struct {
 
 	replica   ids.Job
 	declined  []ids.Job
-	anyHealth bool
+	anyHealth bool      // no healthy replica has taken its datagrams
+	fellBack  time.Time // when anyHealth was last set
+	fallback  ids.Job   // its replica before the search for a healthy one, to which it returns
 }
+
+// recheckEvery is how often a flow to an unhealthy replica looks for a healthy one.
+const recheckEvery = 2 * time.Second
 
 type flowKey struct {
 	job      ids.Job // the client, if it is a peer
@@ -99,6 +105,9 @@ func (d *datagrams) enter(seen flow, data []byte) {
 		d.byID[f.id] = f
 	}
 	f.service, f.reply = seen.service, seen.reply
+	if f.anyHealth && !within(recheckEvery, &f.fellBack) {
+		f.anyHealth, f.declined = false, nil
+	}
 	d.state.Unlock()
 	d.forward(f, data)
 }
@@ -106,8 +115,8 @@ func (d *datagrams) enter(seen flow, data []byte) {
 func (d *datagrams) forward(f *flow, data []byte) {
 	d.state.Lock()
 	r := f.choose(d.cfg.Down)
-	if r == nil && f.via.Peer != 0 && !f.anyHealth {
-		f.anyHealth = true
+	if r == nil && !f.anyHealth {
+		f.anyHealth, f.fellBack, f.replica = true, time.Now(), f.fallback
 		r = f.choose(d.cfg.Down)
 	}
 	anyHealth := f.anyHealth
@@ -157,7 +166,9 @@ func (d *datagrams) receive(from ids.Node, fr frame) {
 	}
 	reply := d.flows.use(f.key).reply
 	if fr.kind == returned && fr.anyHealth == f.anyHealth && !slices.Contains(f.declined, fr.job) {
-		f.declined = append(f.declined, fr.job)
+		if f.declined = append(f.declined, fr.job); len(f.declined) == 1 && !f.anyHealth {
+			f.fallback = fr.job
+		}
 	}
 	if d.state.Unlock(); fr.kind == returned {
 		d.forward(f, fr.data)
