@@ -11,6 +11,7 @@ import (
 	"github.com/unum-os/unum/internal/job/proto"
 	"github.com/unum-os/unum/internal/member/signon"
 	"github.com/unum-os/unum/internal/service/schedulestate"
+	"github.com/unum-os/unum/internal/service/servicestate"
 )
 
 // features returns the features that the document's content uses. Every feature that leaves a trace in a document
@@ -22,7 +23,27 @@ func (d *Document) features() (used []clusterversion.Feature) {
 	if slices.ContainsFunc(d.Objects, func(o state.Object) bool { return o.Kind == state.SignOnObject && signon.UsesCodeFlow(o.Value) }) {
 		used = append(used, clusterversion.CodeFlow)
 	}
+	if sharesWebPorts(d.Objects) {
+		used = append(used, clusterversion.SharedWebPorts)
+	}
 	return used
+}
+
+// sharesWebPorts reports whether a service publishes port 80 or 443 while host names exist.
+func sharesWebPorts(objects []state.Object) bool {
+	var hosts, published bool
+	for _, o := range objects {
+		if o.Kind != state.ServiceObject {
+			continue
+		}
+		if s, err := servicestate.Decode(o); err == nil { // the restore reports a damaged one
+			hosts = hosts || len(s.Current.Hosts) > 0
+			published = published || slices.ContainsFunc(s.Current.Ports, func(p servicestate.Port) bool {
+				return !p.UDP && (p.Public == servicestate.HTTPPort || p.Public == servicestate.HTTPSPort)
+			})
+		}
+	}
+	return hosts && published
 }
 
 // isMovableLaunch reports whether an encoded launch specification uses --movable, with any value. The restore reports a damaged one.

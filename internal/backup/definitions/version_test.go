@@ -13,6 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/member/catalog"
 	"github.com/unum-os/unum/internal/member/signon"
 	"github.com/unum-os/unum/internal/service/schedulestate"
+	"github.com/unum-os/unum/internal/service/servicestate"
 )
 
 func unfinalized(t *testing.T) *rig {
@@ -65,6 +66,13 @@ func TestLeaseOfRollIsNotRestored(t *testing.T) {
 	doc.Keys = append(doc.Keys, state.Put{Key: catalog.RollKey, Value: []byte("{}")})
 	must(r.restore(doc))
 	checkRestored(t, r, doc)
+}
+
+func TestSharedWebPortsNeedTheirVersion(t *testing.T) {
+	site := &servicestate.Service{Name: "site", Current: servicestate.Version{Hosts: []servicestate.Host{{Name: "a.test"}}}}
+	front := &servicestate.Service{Name: "front", Current: servicestate.Version{Ports: []servicestate.Port{{Public: 443}}}}
+	same(t, "features of either alone", len((&Document{Objects: []state.Object{site.Object()}}).features())+len((&Document{Objects: []state.Object{front.Object()}}).features()), 0)
+	same(t, "features of both", (&Document{Objects: []state.Object{site.Object(), front.Object()}}).features(), []clusterversion.Feature{clusterversion.SharedWebPorts})
 }
 
 func TestCodeFlowNeedsItsVersion(t *testing.T) {

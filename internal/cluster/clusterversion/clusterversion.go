@@ -67,6 +67,8 @@ var (
 	SpreadChildren = declare("spread-children", Release05, "running the programs of --spread on other nodes")
 	// KeptFiles: 0.4 would give such a job its own /tmp, and let the job outlive a reboot of its first node.
 	KeptFiles = declare("kept-files", Release05, "keeping a job's local files through an automatic move")
+	// SharedWebPorts: 0.4 would pass the clients of all host names to the service that publishes the port.
+	SharedWebPorts = declare("shared-web-ports", Release05, "publishing port 80 or 443 beside host names")
 	// PageChecksums: 0.4 refuses the segments whose records have them.
 	PageChecksums = declare("page-checksums", Release05, "storing a checksum for each page of a block")
 )

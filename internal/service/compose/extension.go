@@ -10,7 +10,6 @@ import (
 
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/service/https/hostname"
-	"github.com/unum-os/unum/internal/service/servicestate"
 )
 
 // extension applies x-unum, which has the settings of a service that Compose lacks.
@@ -46,16 +45,6 @@ func (s *service) extension() {
 	if other := s.earlier(func(o *api.ServiceSpec) bool { return o.Address != "" && o.Address == s.spec.Address }); other != "" {
 		k.at("address").refuse("%s is already given to service %s", s.spec.Address, other)
 	}
-	if other := s.earlier(func(o *api.ServiceSpec) bool { return blocksHosts(o, s.spec) || blocksHosts(s.spec, o) }); other != "" {
-		s.refuse("host names need ports 80 and 443, so this service and %s cannot have both a host name and such a port", other)
-	}
-}
-
-// blocksHosts reports whether a publishes a port that the host names of b need.
-func blocksHosts(a, b *api.ServiceSpec) bool {
-	return len(b.Hosts) > 0 && slices.ContainsFunc(a.Ports, func(p *api.ServicePort) bool {
-		return !p.Udp && (p.Public == servicestate.HTTPPort || p.Public == servicestate.HTTPSPort)
-	})
 }
 
 func (s *service) host(k key, text string) {

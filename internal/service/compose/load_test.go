@@ -90,7 +90,6 @@ var badFiles = map[string]string{
 	web + "    user: ${WHO":              ":4: services.web.user: Invalid template",
 	web + "    volumes: [$DATA:/data]":   ":4: services.web.volumes: the variable DATA is not set",
 
-	web + "    ports: [443:443]\n  x: {image: x, x-unum: {hosts: a.org}}":    ":5: services.x: host names need ports 80 and 443",
 	web + "    x-unum: &a {address: 192.0.2.1}\n  x: {image: x, x-unum: *a}": "192.0.2.1 is already given to service web",
 
 	web + "    depends_on: [x]\n  x: {image: x, depends_on: [web]}":                                              ":4: dependency cycle detected: web -> x -> web",

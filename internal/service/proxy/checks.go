@@ -218,7 +218,7 @@ func (p *Proxy) BlockedOnNodes(ctx context.Context) map[ids.Node]map[string][]st
 func (p *Proxy) LocalProblems() map[string][]string {
 	problems, table := p.Blocked(), p.cfg.Services.Table()
 	for _, s := range table.Services {
-		for _, port := range neededPorts(&s) {
+		for _, port := range s.Ports {
 			if taken := takenByOther(table, s.Name, port); taken != "" {
 				problems[s.Name] = append(problems[s.Name], taken)
 			}
@@ -232,7 +232,7 @@ func (p *Proxy) LocalProblems() map[string][]string {
 
 // Problems is LocalProblems for all live nodes.
 func (p *Proxy) Problems(ctx context.Context) map[string][]string {
-	if len(wantedPorts(p.cfg.Services.Table())) == 0 {
+	if len(p.wantedPorts(p.cfg.Services.Table())) == 0 {
 		return p.LocalProblems()
 	}
 	answers := p.BlockedOnNodes(ctx)

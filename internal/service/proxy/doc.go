@@ -1,4 +1,4 @@
-// Package proxy opens the public ports of all services on this node, and connects each client to a healthy replica.
+// Package proxy opens the public ports of all services on this node, and connects each client to a replica, a healthy one if possible.
 // It also connects the services of an application to each other, and competes for floating addresses.
 //
 // # Terms
@@ -10,6 +10,7 @@
 // # Invariants
 //
 //   - No byte is read from a client before a replica has accepted, and none is sent to two replicas.
+//   - A service that publishes port 80 or 443 gets no HTTP/1 request or TLS handshake for a host name.
 //   - Every connection to a replica passes through the replica's node, which alone checks its health and counts it.
 //   - A peer is identified by the namespace that it sends from, never by the source of its packets.
 //   - A session changes its leg only between two HTTP exchanges, or before the first byte.

@@ -102,7 +102,7 @@ const handshakeWait = 100 * time.Millisecond
 func (p *Proxy) deferConnections(service string, addr netip.Addr) (undo func()) {
 	set := func(on bool) {
 		for _, pt := range p.allPorts() {
-			if pt.service == service || pt.isWeb() {
+			if pt.service == service || pt.servesHosts() {
 				pt.setDeferred(addr, on)
 			}
 		}

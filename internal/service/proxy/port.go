@@ -31,6 +31,10 @@ type port struct {
 	routes  atomic.Pointer[routes]
 	streams sync.Map // a set of *stream
 
+	// Only a web port has these; see openWeb.
+	bound    atomic.Pointer[[]*port]
+	lastOpen time.Time // guarded by Proxy.mu
+
 	mu       sync.Mutex
 	sockets  sockets
 	err      error // why one is missing
@@ -80,6 +84,8 @@ func (pt *port) close() {
 	pt.mu.Lock()
 	defer pt.mu.Unlock()
 	pt.sockets.close()
+	clear(pt.sockets)
+	pt.err = nil
 }
 
 // problem returns why the port is not open, or nil.
@@ -124,13 +130,13 @@ func (pt *port) accept(ctx context.Context, l *net.TCPListener) {
 			continue
 		}
 		p.accepted.Add(1)
-		client := addrOf(c.RemoteAddr())
-		if !p.limits.enter(pt.service, client) {
+		client, to := addrOf(c.RemoteAddr()), pt.destination(c)
+		if !p.limits.enter(to.service, client) {
 			p.refused.Add(1)
 			c.Close()
 			continue
 		}
-		pt.serve(ctx, c, client, leg{}, func() { p.limits.leave(pt.service, client) })
+		to.serve(ctx, c, client, leg{}, func() { p.limits.leave(to.service, client) })
 	}
 }
 
@@ -138,8 +144,7 @@ func (pt *port) accept(ctx context.Context, l *net.TCPListener) {
 func (pt *port) serve(ctx context.Context, c *net.TCPConn, from netip.Addr, first leg, done func()) {
 	s := &session{port: pt, client: newSocket(c, nil), from: from}
 	if pt.isWeb() {
-		s.client.linger() // TLS and HTTP show whether a response is complete
-		s.web = pt.proxy.cfg.Router.NewClient(c)
+		s.giveToRouter(nil)
 	}
 	pt.start(ctx, s, first, new(relay), done)
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/metric"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/rpc"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/vip"
@@ -37,8 +38,12 @@ type Config struct {
 	Majority func() bool          // whether this node reaches a quorum
 	Patience func() time.Duration // must be quick
 	Log      *slog.Logger
-	Router   *router.Router // only host names need it
 	Store    *fdstore.Store // passes listeners and connections from one daemon to the next
+
+	// Only host names need these.
+	Router   *router.Router
+	Version  func() clusterversion.Version
+	Reserved func(host string, uid uint32) bool // whether a name is granted to another user; must be quick
 
 	// Only floating addresses need these.
 	Floating *vip.Manager
@@ -52,6 +57,8 @@ type Proxy struct {
 	cfg      Config
 	self     ids.Node
 	wait     time.Duration // replicaWait; tests shorten it
+	http     uint16        // servicestate.HTTPPort; tests choose another
+	https    uint16        // likewise
 	limits   *limits
 	local    localReplicas
 	udp      *datagrams
@@ -82,7 +89,7 @@ type Proxy struct {
 
 // New creates a Proxy and registers its handlers.
 func New(cfg Config) *Proxy {
-	p := &Proxy{cfg: cfg, self: cfg.RPC.Self(), wait: replicaWait, limits: newLimits(),
+	p := &Proxy{cfg: cfg, self: cfg.RPC.Self(), wait: replicaWait, http: servicestate.HTTPPort, https: servicestate.HTTPSPort, limits: newLimits(),
 		ports: map[servicestate.Binding]*port{}, private: map[privateKey]*privatePort{}}
 	p.udp = newDatagrams(p)
 	p.leaving, p.leave = context.WithCancel(context.Background())
@@ -148,7 +155,7 @@ func (p *Proxy) follow() {
 		return
 	}
 	table := p.cfg.Services.Table()
-	wanted := wantedPorts(table)
+	wanted := p.wantedPorts(table)
 	for binding, pt := range p.ports {
 		if s := wanted[binding]; s == nil || s.Name != pt.service || s.Owner != pt.owner {
 			pt.close()
@@ -164,11 +171,26 @@ func (p *Proxy) follow() {
 			p.ports[binding] = pt
 		}
 		pt.route(s)
-		if !p.handingOver {
+	}
+	if !p.handingOver {
+		p.openPorts()
+	}
+	p.followPrivate(table)
+}
+
+// openPorts opens the ports that lack a listener. The caller holds mu.
+func (p *Proxy) openPorts() {
+	var served []*port // by a web port's listener
+	for _, b := range p.webBindings() {
+		if web := p.ports[b]; web != nil && web.isWeb() {
+			served = append(served, p.openWeb(web)...)
+		}
+	}
+	for _, pt := range p.ports {
+		if !pt.isWeb() && !slices.Contains(served, pt) {
 			pt.open(p.ctx)
 		}
 	}
-	p.followPrivate(table)
 }
 
 func (p *Proxy) allPorts() []*port {

@@ -67,8 +67,8 @@ func (p *Proxy) HandOver() (lost int) {
 	p.mu.Unlock()
 
 	// The TLS and HTTP state of the web ports cannot be passed on, so their clients are asked to reconnect.
-	p.stopAccepting((*port).isWeb)
-	p.finish(func(s *session) bool { return s.web != nil }, func() bool { return false })
+	p.stopAccepting((*port).servesHosts)
+	p.finish(func(s *session) bool { return s.web.Load() != nil }, func() bool { return false })
 	p.stopAccepting(func(*port) bool { return true })
 
 	ctx, cancel := context.WithTimeout(context.Background(), parkLimit)

@@ -120,7 +120,7 @@ func (r *rig) publish() {
 	for id := 1; id < len(r.nodes); id++ {
 		testenv.Await(r, "the proxy has the port", func() bool {
 			r.nodes[id].follow()
-			return len(r.nodes[id].allPorts()) == len(wantedPorts(r.table.Table()))
+			return len(r.nodes[id].allPorts()) == len(r.nodes[id].wantedPorts(r.table.Table()))
 		})
 	}
 }

@@ -5,11 +5,11 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/unum-os/unum/internal/service/https/router"
 	"github.com/unum-os/unum/internal/service/proxy/httpframe"
-	"github.com/unum-os/unum/internal/service/servicestate"
 )
 
 // A session is a client's connection to a public port or a peer.
@@ -17,7 +17,7 @@ type session struct {
 	port   *port
 	client *socket
 	from   netip.Addr
-	web    *router.Client // on a web port
+	web    atomic.Pointer[router.Client] // set once the router has the connection
 
 	mu       sync.Mutex
 	http     httpframe.Tracker
@@ -25,6 +25,7 @@ type session struct {
 	detached bool // the relay is stopping between two exchanges, and the client stays
 	ending   ending
 	unsent   []byte // read from the client after it was detached
+	sniffed  bool   // the client's next bytes are known not to ask for a host name
 }
 
 // ending is how urgently a session has to end.
@@ -40,14 +41,17 @@ const (
 // run serves the session. l may be its first leg, and r has what is left of the previous daemon's relay.
 func (s *session) run(ctx context.Context, l leg, r *relay) {
 	defer context.AfterFunc(ctx, func() { s.end(abort) })()
-	if s.web != nil {
-		s.web.Serve(s.port.via.Public.Port == servicestate.HTTPSPort)
-		return
-	}
 	p := s.port.proxy
 	for ; ; l, r = (leg{}), (&relay{requests: direction{unsent: r.requests.unsent}}) {
 		var err error
-		if l.end == nil {
+		if l.end == nil && s.web.Load() == nil && s.port.servesHosts() {
+			err = s.chooseByName(slices.Concat(s.unsent, r.requests.unsent))
+		}
+		if web := s.web.Load(); web != nil {
+			web.Serve(s.port.via.Public.Port == p.https)
+			return
+		}
+		if l.end == nil && err == nil {
 			l, err = s.port.connect(ctx, s.from, s.abandoned)
 		}
 		if err == errLeaving {
@@ -103,7 +107,11 @@ func (s *session) attach(l leg, r *relay) bool {
 func (s *session) request(b []byte, err error) []byte {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.detached {
+	guarded := len(b) > headroom && s.port.servesHosts()
+	if guarded && !s.detached && !s.sniffed && s.http.Idle() && s.port.mayBeForRouter(b[headroom:]) {
+		s.detach()
+	}
+	if s.sniffed = false; s.detached {
 		if len(b) > headroom {
 			s.unsent = slices.Clone(b[headroom:])
 		}
@@ -111,6 +119,10 @@ func (s *session) request(b []byte, err error) []byte {
 	}
 	if s.http.Request(b[headroom:]); err != nil {
 		s.http.Stop()
+	}
+	if guarded && s.http.Stopped() && s.port.hasRequestForRouter(b[headroom:]) {
+		s.reset() // without the framing, the connection cannot change sides
+		return nil
 	}
 	return b
 }
@@ -135,18 +147,23 @@ func (s *session) response(b []byte, err error) []byte {
 // detachIfDue stops the relay if the session should leave its leg and nothing is under way. The caller holds mu.
 func (s *session) detachIfDue() {
 	if s.leg.end != nil && (s.leg.target.gone.Load() || s.ending == closeIdle) && s.http.Idle() {
-		s.detached = true
-		s.client.SetReadDeadline(longAgo)
-		s.leg.SetReadDeadline(longAgo)
+		s.detach()
 	}
+}
+
+// detach stops the relay between two exchanges. The caller holds mu.
+func (s *session) detach() {
+	s.detached = true
+	s.client.SetReadDeadline(longAgo)
+	s.leg.SetReadDeadline(longAgo)
 }
 
 // reconsider is called after targets have gone.
 func (s *session) reconsider() { s.end(notEnding) }
 
 func (s *session) end(how ending) {
-	if s.web != nil {
-		s.endWeb(how)
+	if web := s.web.Load(); web != nil {
+		s.endWeb(web, how)
 		return
 	}
 	s.mu.Lock()
@@ -155,7 +172,12 @@ func (s *session) end(how ending) {
 		s.detachIfDue()
 		return
 	}
-	if s.leg.end != nil {
+	s.reset()
+}
+
+// reset breaks both connections. The caller holds mu.
+func (s *session) reset() {
+	if s.ending = abort; s.leg.end != nil {
 		s.leg.Close()
 	}
 	s.client.Close()

@@ -1,54 +1,60 @@
 package proxy
 
 import (
+	"bytes"
+	"cmp"
 	"context"
-	"fmt"
+	"io"
 	"maps"
+	"net"
 	"slices"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/service/endpoints"
+	"github.com/unum-os/unum/internal/service/https/router"
 	"github.com/unum-os/unum/internal/service/servicestate"
 )
 
 // The web ports, 80 and 443, serve all host names. Their sessions have no leg; the router calls DialHost instead.
+// A service may publish them too; see shared.go.
 
-var (
-	webPorts = []servicestate.Port{{Public: servicestate.HTTPPort}, {Public: servicestate.HTTPSPort}}
-	// webService holds the web ports. No service can have its name.
-	webService = &endpoints.Service{Name: "(host names)"}
-)
+// webService holds the web ports that no service publishes on all addresses. No service can have its name.
+var webService = &endpoints.Service{Name: "(host names)"}
 
 func (pt *port) isWeb() bool { return pt.service == webService.Name }
 
-// wantedPorts returns the ports to open. A published port precedes a web port.
-func wantedPorts(table *endpoints.Table) map[servicestate.Binding]*endpoints.Service {
+func (p *Proxy) webBindings() [2]servicestate.Binding {
+	return [...]servicestate.Binding{{Port: p.http}, {Port: p.https}}
+}
+
+// servesHosts reports whether clients of host names arrive at the port.
+func (pt *port) servesHosts() bool {
+	p, b := pt.proxy, pt.via.Public
+	return pt.isWeb() || !b.UDP && (b.Port == p.http || b.Port == p.https) && len(p.cfg.Services.Table().ByHost) > 0
+}
+
+// wantedPorts returns the ports to open.
+func (p *Proxy) wantedPorts(table *endpoints.Table) map[servicestate.Binding]*endpoints.Service {
 	if len(table.ByHost) == 0 {
 		return table.ByPort
 	}
 	all := maps.Clone(table.ByPort)
-	for _, port := range webPorts {
-		if table.Holders(port.Binding()) == nil {
-			all[port.Binding()] = webService
-		}
+	for _, b := range p.webBindings() {
+		all[b] = cmp.Or(all[b], webService)
 	}
 	return all
 }
 
-// neededPorts returns the ports through which a service is reached.
-func neededPorts(s *endpoints.Service) []servicestate.Binding {
-	if len(s.Hosts) == 0 {
-		return s.Ports
-	}
-	return append(slices.Clip(s.Ports), webPorts[0].Binding(), webPorts[1].Binding())
-}
-
 // dependents returns the services that are reached through the port.
-func (pt *port) dependents() []string {
-	if pt.isWeb() {
-		return withHosts(pt.proxy.cfg.Services.Table())
+func (pt *port) dependents() (names []string) {
+	if pt.servesHosts() && !pt.via.Public.Addr.IsValid() {
+		names = withHosts(pt.proxy.cfg.Services.Table())
 	}
-	return []string{pt.service}
+	if !pt.isWeb() && !slices.Contains(names, pt.service) {
+		names = append(names, pt.service)
+	}
+	return names
 }
 
 func withHosts(table *endpoints.Table) (names []string) {
@@ -60,51 +66,51 @@ func withHosts(table *endpoints.Table) (names []string) {
 	return names
 }
 
-// CheckWebPorts refuses a version with hosts if ports 80 and 443 are not available, and one that takes either port
-// from the hosts of other services.
+// CheckWebPorts refuses a version with hosts if ports 80 and 443 are not available, and one that would take either port
+// from host names.
 func (p *Proxy) CheckWebPorts(ctx context.Context, service string, v *servicestate.Version) error {
-	isWeb := func(n uint16) bool { return n == servicestate.HTTPPort || n == servicestate.HTTPSPort }
-	taken := slices.IndexFunc(v.Ports, func(port servicestate.Port) bool {
-		return !port.UDP && (isWeb(port.Public) || v.HostNetwork && isWeb(port.Target))
-	})
-	takes := taken >= 0
-	if takes && len(v.Hosts) > 0 {
-		return errs.E(errs.Invalid, "", "", "a service with a host name cannot also publish port 80 or 443").
-			WithRemedy("remove that port; a host's port, as in NAME:PORT, need not be published")
-	} else if !takes && len(v.Hosts) == 0 {
+	uses := func(number func(servicestate.Port) uint16) bool {
+		return slices.ContainsFunc(v.Ports, func(port servicestate.Port) bool {
+			return !port.UDP && (number(port) == p.http || number(port) == p.https)
+		})
+	}
+	publishes := uses(func(port servicestate.Port) uint16 { return port.Public })
+	listens := v.HostNetwork && uses(func(port servicestate.Port) uint16 { return port.Target })
+	if !publishes && !listens && len(v.Hosts) == 0 {
 		return nil
 	}
 	if err := p.cfg.Sync(ctx); err != nil {
 		return err
 	}
-	users := withHosts(p.cfg.Services.Table())
-	if i := slices.IndexFunc(users, func(name string) bool { return name != service }); takes && i >= 0 {
-		return errs.E(errs.Exists, "", "", "ports 80 and 443 are in use for host names, such as those of service %s", users[i]).
-			WithRemedy("%s", insteadOf(v, v.Ports[taken]))
-	} else if takes || slices.Contains(users, service) {
+	table := p.cfg.Services.Table()
+	users := withHosts(table)
+	if len(v.Hosts) == 0 && !slices.ContainsFunc(users, func(name string) bool { return name != service }) {
+		return nil
+	} else if listens {
+		return errs.E(errs.Exists, "", "", "ports 80 and 443 are in use for host names, so a replica in the node's network cannot listen on them").
+			WithRemedy("give the service a network of its own and publish the port, or let it listen on another port")
+	}
+	var unpublished []servicestate.Port
+	for _, b := range p.webBindings() {
+		holders := table.Holders(b)
+		if publishes = publishes || slices.ContainsFunc(holders, func(s *endpoints.Service) bool { return s.Name != service }); holders == nil {
+			unpublished = append(unpublished, servicestate.Port{Public: b.Port})
+		}
+	}
+	if publishes {
+		if err := p.cfg.Version().Require(clusterversion.SharedWebPorts); err != nil {
+			return err
+		}
+	}
+	if len(users) > 0 {
 		return nil
 	}
-	err := p.CheckPorts(ctx, service, webPorts)
+	err := p.CheckPorts(ctx, service, unpublished)
 	if errs.Has(err, errs.Exists) {
 		return errs.E(errs.Exists, "", "", "a host name needs ports 80 and 443 of every node, but %s", errs.Line(err)).
-			WithRemedy("move that to another port, or give it a host name instead; unum service list and ss -ltnp show who has the port")
+			WithRemedy("move that program to another port, or run it as a service; ss -ltnp shows who has the port")
 	}
 	return err
-}
-
-// insteadOf says what to write in place of a port that the host names have.
-func insteadOf(v *servicestate.Version, port servicestate.Port) string {
-	if v.HostNetwork {
-		return "choose another port, both to publish and to listen on"
-	}
-	other, host := `--port %d:%d`, `--host NAME:%d`
-	if v.App.Name != "" {
-		other, host = `ports: ["%d:%d"]`, `x-unum: {hosts: ["NAME:%d"]}`
-	}
-	if port.Public == servicestate.HTTPSPort { // the replica speaks TLS there, which a host name cannot use
-		return fmt.Sprintf("replace port 443 with "+other, 8443, port.Target)
-	}
-	return fmt.Sprintf("replace port 80 with "+other+", or with a host name: "+host, 8080, port.Target, port.Target)
 }
 
 // SyncPorts returns when this node has tried to open the ports of all acknowledged changes.
@@ -113,15 +119,33 @@ func (p *Proxy) SyncPorts(ctx context.Context) error {
 	return p.cfg.Sync(ctx)
 }
 
-// endWeb is end for a session on a web port.
-func (s *session) endWeb(how ending) {
+// giveToRouter makes the router serve the connection. unsent has been read from the client already.
+func (s *session) giveToRouter(unsent []byte) {
+	var conn net.Conn = s.client.TCPConn
+	if len(unsent) > 0 {
+		conn = replayed{conn, io.MultiReader(bytes.NewReader(unsent), conn)}
+	}
+	s.client.linger() // TLS and HTTP show whether a response is complete
+	s.web.Store(s.port.proxy.cfg.Router.NewClient(conn))
+}
+
+// replayed is a connection whose first bytes come from memory.
+type replayed struct {
+	net.Conn
+	all io.Reader
+}
+
+func (c replayed) Read(p []byte) (int, error) { return c.all.Read(p) }
+
+// endWeb is end for a session that the router has.
+func (s *session) endWeb(web *router.Client, how ending) {
 	if how >= askToClose {
-		s.web.AskToClose()
+		web.AskToClose()
 	}
 	if how == abort {
 		s.client.SetLinger(0)
 	}
-	if how == abort || how == closeIdle && s.web.Idle() {
-		s.web.Close()
+	if how == abort || how == closeIdle && web.Idle() {
+		web.Close()
 	}
 }

@@ -2,10 +2,8 @@ package proxy
 
 import (
 	"net/netip"
-	"strings"
 	"testing"
 
-	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/service/servicestate"
 )
@@ -16,20 +14,6 @@ func (r *rig) addHost() {
 	replica := &r.service.Replicas[0]
 	r.service.Hosts, replica.Hosts = []string{"a.test"}, []servicestate.Host{{Name: "a.test", Port: replica.Ports[0].Target}}
 	r.publish()
-}
-
-func TestRefusedWebPortHasARemedy(t *testing.T) {
-	r := newRig(t)
-	r.addHost()
-	for app, want := range map[string]string{
-		"":     `--port 8080:3000, or with a host name: --host NAME:3000`,
-		"blog": `ports: ["8080:3000"], or with a host name: x-unum: {hosts: ["NAME:3000"]}`,
-	} {
-		v := &servicestate.Version{App: servicestate.Membership{Name: app}, Ports: []servicestate.Port{{Public: 81, Target: 81}, {Public: 80, Target: 3000}}}
-		if err := r.nodes[1].CheckWebPorts(t.Context(), "other", v); !errs.Has(err, errs.Exists) || !strings.Contains(err.(*errs.Error).Remedy, want) {
-			t.Errorf("application %q: %v", app, err)
-		}
-	}
 }
 
 func TestClosedStreamLeavesItsTunnel(t *testing.T) {

@@ -145,6 +145,9 @@ func (s *Service) read(v state.View) error {
 		return err
 	}
 	next := &snapshot{revision: info.Counters.Objects, hosts: map[string]*servicestate.Service{}, records: map[string]*Record{}}
+	if next.grants, err = readGrants(v); err != nil {
+		return err
+	}
 	for _, service := range services {
 		for _, version := range service.Active() {
 			for _, h := range version.Hosts {

@@ -145,3 +145,14 @@ func TestStoredForm(t *testing.T) {
 		t.Errorf("got %s", got)
 	}
 }
+
+func TestReservedNames(t *testing.T) {
+	const ana, ben = 1001, 1002
+	s := new(Service)
+	s.current.Store(&snapshot{grants: grants{"*.example.org": {Value: Grant{UID: ana}}, shop: {Value: Grant{UID: ben}}}})
+	for host, want := range map[string][3]bool{"blog.example.org": {false, false, true}, shop: {false, true, false}, "example.net": {}, "": {}} {
+		if got := [3]bool{s.Reserved(host, 0), s.Reserved(host, ana), s.Reserved(host, ben)}; got != want {
+			t.Errorf("%q is withheld from root, ana and ben: %v", host, got)
+		}
+	}
+}

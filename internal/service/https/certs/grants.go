@@ -28,8 +28,10 @@ func (g Grant) user() string { return api.Text(cmp.Or(g.User, fmt.Sprint(g.UID))
 // grants holds all grants by pattern.
 type grants map[string]objects.Record[Grant]
 
-func (s *Service) grants() (grants, error) {
-	list, err := grantStore.List(s.cfg.State.View())
+func (s *Service) grants() (grants, error) { return readGrants(s.cfg.State.View()) }
+
+func readGrants(v state.View) (grants, error) {
+	list, err := grantStore.List(v)
 	all := grants{}
 	for _, g := range list {
 		all[g.Name] = g
@@ -45,6 +47,12 @@ func (all grants) of(host string, uid uint32) (pattern string, granted bool) {
 		}
 	}
 	return "", false
+}
+
+// Reserved reports whether a host name is granted to another user than uid. Root may use any name. It does not block.
+func (s *Service) Reserved(host string, uid uint32) bool {
+	pattern, granted := s.current.Load().grants.of(host, uid)
+	return uid != 0 && pattern != "" && !granted
 }
 
 // MayUse refuses a host name that the caller may not give to a service, or that another service has.

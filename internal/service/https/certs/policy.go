@@ -31,6 +31,7 @@ const (
 type snapshot struct {
 	revision uint64
 	hosts    map[string]*servicestate.Service
+	grants   grants
 	records  map[string]*Record // all, by the name of the object
 	imported []*Record          // the usable ones
 	account  *Record            // nil: no ACME server is chosen

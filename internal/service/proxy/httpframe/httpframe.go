@@ -45,6 +45,9 @@ func (m *message) begun() bool { return m.phase != startLine || len(m.partial) >
 // Idle reports whether every request so far has been answered completely, and nothing else was sent.
 func (t *Tracker) Idle() bool { return !t.stopped && !t.request.begun() }
 
+// Stopped reports whether the tracker has given up on the connection.
+func (t *Tracker) Stopped() bool { return t.stopped }
+
 // Stop gives up on the connection.
 func (t *Tracker) Stop() { *t = Tracker{stopped: true} }
 
