@@ -1,5 +1,7 @@
 package jobstate
 
+import "time"
+
 // NetworkMode says how a job's own network namespace is connected. The numbers are on disk.
 type NetworkMode uint8
 
@@ -7,6 +9,7 @@ type NetworkMode uint8
 const (
 	PrivateNetwork NetworkMode = 1 // it connects out through its node, and only the daemon connects to it
 	LANNetwork     NetworkMode = 2 // it has an address on the nodes' network
+	SharedNetwork  NetworkMode = 3 // it is in the namespace of another service's replica, and ends with that
 )
 
 // Network is a job's own network. A request has only Mode and, if an administrator names it, a LAN Address. The
@@ -17,6 +20,10 @@ type Network struct {
 	MAC     []byte      `cbor:"3,keyasint,omitempty"` // on the LAN; a migration keeps it
 	Claim   uint64      `cbor:"4,keyasint,omitempty"` // revision of the LAN address's claim
 	Member  *Member     `cbor:"5,keyasint,omitempty"` // set in the request for an application's private network
+
+	// These are set in the request for a SharedNetwork.
+	Provider string        `cbor:"6,keyasint,omitempty"` // a service of the same owner
+	Grace    time.Duration `cbor:"7,keyasint,omitempty"` // how long the job gets to exit once the provider's replica has ended
 }
 
 // Member is the place of a replica in its application's networks.
@@ -33,6 +40,9 @@ type Member struct {
 
 // OnLAN reports whether n, which may be nil, has an address on the nodes' network.
 func (n *Network) OnLAN() bool { return n != nil && n.Mode == LANNetwork }
+
+// Shared reports whether n, which may be nil, belongs to another job.
+func (n *Network) Shared() bool { return n != nil && n.Mode == SharedNetwork }
 
 // LANAddress returns that address, or "".
 func (n *Network) LANAddress() string {

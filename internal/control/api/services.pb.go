@@ -532,6 +532,7 @@ type ServiceMembership struct {
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Service       string                 `protobuf:"bytes,2,opt,name=service,proto3" json:"service,omitempty"` // the key in the Compose file
 	Networks      []*ServiceAttachment   `protobuf:"bytes,3,rep,name=networks,proto3" json:"networks,omitempty"`
+	NetworkOf     string                 `protobuf:"bytes,10,opt,name=network_of,json=networkOf,proto3" json:"network_of,omitempty"` // the name of the application's service whose network namespace it shares, instead of networks
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -585,6 +586,13 @@ func (x *ServiceMembership) GetNetworks() []*ServiceAttachment {
 		return x.Networks
 	}
 	return nil
+}
+
+func (x *ServiceMembership) GetNetworkOf() string {
+	if x != nil {
+		return x.NetworkOf
+	}
+	return ""
 }
 
 // ServiceAttachment connects a service to one of its owner's private networks.
@@ -1923,11 +1931,14 @@ const file_services_proto_rawDesc = "" +
 	"\vextra_hosts\x18\x04 \x03(\tR\n" +
 	"extraHosts\x12\x18\n" +
 	"\asubnets\x18\x05 \x03(\tR\asubnets\x12\x1c\n" +
-	"\taddresses\x18\x06 \x03(\tR\taddresses\"y\n" +
+	"\taddresses\x18\x06 \x03(\tR\taddresses\"\x98\x01\n" +
 	"\x11ServiceMembership\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x126\n" +
-	"\bnetworks\x18\x03 \x03(\v2\x1a.unum.v1.ServiceAttachmentR\bnetworks\"y\n" +
+	"\bnetworks\x18\x03 \x03(\v2\x1a.unum.v1.ServiceAttachmentR\bnetworks\x12\x1d\n" +
+	"\n" +
+	"network_of\x18\n" +
+	" \x01(\tR\tnetworkOf\"y\n" +
 	"\x11ServiceAttachment\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aaliases\x18\x02 \x03(\tR\aaliases\x12\x1a\n" +

@@ -59,6 +59,7 @@ func hooksOf(j *job) hooks {
 			j.memory.spareSurvivors,
 			j.steps.watch,
 			j.session.watch,
+			j.network.followProvider,
 		},
 		afterWait: []func(){
 			j.limit.disarm,

@@ -25,8 +25,9 @@ var errNoAddresses = errs.E(errs.NotSupported, "", "", "this node assigns no add
 
 // jobNetwork is a job's own network, and its claim on an address of the LAN.
 type jobNetwork struct {
-	j   *job
-	net atomic.Pointer[jobnet.Network]
+	j        *job
+	net      atomic.Pointer[jobnet.Network]
+	provider atomic.Pointer[job] // whose network it shares instead
 }
 
 // current returns nil if the job has no network of its own, or none yet.
@@ -34,16 +35,21 @@ func (jn *jobNetwork) current() *jobnet.Network { return jn.net.Load() }
 
 // isolate precedes the creation of the job's task. If the driver cannot comply, create fails.
 func (jn *jobNetwork) isolate() {
-	if task, ok := jn.j.task.(driver.Networked); ok && jn.j.record().Local.Net != nil {
+	spec := jn.j.record().Local.Net
+	if task, ok := jn.j.task.(driver.Networked); ok && spec.Shared() {
+		task.JoinNetwork(jn.enterProvider)
+	} else if ok && spec != nil {
 		task.OwnNetwork()
 	}
 }
 
 // connect connects a job that is about to start. If it fails, it kills the task and returns a *driver.StartError.
-func (jn *jobNetwork) connect(*driver.Spec) error {
+func (jn *jobNetwork) connect(spec *driver.Spec) error {
 	j := jn.j
 	if j.l.Net == nil {
 		return nil
+	} else if j.l.Net.Shared() {
+		return jn.confirmShared(spec)
 	}
 	err := jn.claimAddress()
 	lacks := err == nil || errs.Has(err, errs.NotFound) || j.l.Incarnation > 1 // another node may do better
@@ -112,6 +118,9 @@ func (jn *jobNetwork) recover() {
 	spec := j.record().Local.Net
 	if spec == nil || j.task.PID() == 0 {
 		return
+	} else if spec.Shared() {
+		jn.recoverShared()
+		return
 	}
 	n, err := j.m.networks.Recover(j.l.Job, j.task.PID(), *spec)
 	if jn.net.Store(n); err != nil { // nobody could reach it
@@ -133,7 +142,8 @@ func (jn *jobNetwork) open() (err error) {
 func (jn *jobNetwork) disconnect(x *exitState) {
 	j := jn.j
 	n := jn.current()
-	if n != nil && x.exited && !closed(j.doomed) && !j.m.stopping() && n.Linger(j.m.late) {
+	// Jobs that share the network must lose it at once: the program may have been their VPN.
+	if n != nil && x.exited && !closed(j.doomed) && !j.m.stopping() && jn.sharer() == nil && n.Linger(j.m.late) {
 		x.warning = "the job's network was removed before its peers had received all that it had sent"
 	}
 	if n.Remove(); j.restart == never {

@@ -44,6 +44,9 @@ func (m *Manager) recoverAll(ctx context.Context) {
 	for _, r := range ended {
 		m.remember(r) // the cluster state may not have heard of it
 	}
+	sort.SliceStable(left, func(a, b int) bool { // a job that shares a network looks for its provider
+		return !left[a].Record.Local.Net.Shared() && left[b].Record.Local.Net.Shared()
+	})
 	for _, mt := range left {
 		if err := m.recover(ctx, mt); err != nil {
 			m.cfg.Log.Warn("cannot adopt a job of the previous daemon", "job", mt.Record.ID, "err", err)

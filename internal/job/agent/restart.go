@@ -86,7 +86,9 @@ func (m *Manager) startWaiting(j *job, r *jobstate.Job) error {
 		if !j.awaitCondition(base, func(context.Context) bool { return m.cfg.Session() > clock.Now() && m.mounted() }) {
 			return
 		}
-		late.Stop()
+		if late.Stop(); !j.network.awaitProvider(base) {
+			return
+		}
 		j.supervisor.(*detachment).run(base, make(chan *proto.Ending, 1))
 	}()
 	return nil

@@ -43,6 +43,7 @@ func (m *Manager) StopReplicas(ctx context.Context, why string, grace func(*jobs
 	for _, j := range m.unfinished(true) {
 		wg.Go(func() {
 			defer context.AfterFunc(ctx, func() { j.kill(m.killed(why)) })()
+			j.network.awaitSharers(ctx)
 			if r := j.record(); r.State == jobstate.Running {
 				j.terminateWithin(m.killed(why), grace(&r))
 			}

@@ -86,13 +86,14 @@ type Task interface {
 
 // Spec says what to start, and as whom.
 type Spec struct {
-	Program jobapi.Program
-	User    idmap.IDs    // this node's IDs
-	Root    *Root        // nil: the node's files
-	Grafts  []shim.Graft // mounted into Root
-	Limits  jobstate.Limits
-	Network *jobstate.Network // nil: the node's
-	Server  bool              // it is a replica of a service
+	Program  jobapi.Program
+	User     idmap.IDs    // this node's IDs
+	Root     *Root        // nil: the node's files
+	Grafts   []shim.Graft // mounted into Root
+	Limits   jobstate.Limits
+	Network  *jobstate.Network // nil: the node's
+	Provider Task              // whose namespace a shared Network is
+	Server   bool              // it is a replica of a service
 
 	Incarnation ids.Incarnation // of the job
 
@@ -201,9 +202,11 @@ type Recyclable interface {
 
 // Networked is a Task that can have its own network.
 type Networked interface {
-	// OwnNetwork precedes Create or CreateFresh. Task.PID is then in a new, empty network namespace, which no
-	// other job ever gets.
+	// OwnNetwork precedes Create or CreateFresh. Task.PID is then in a new, empty network namespace, which another
+	// job gets only by JoinNetwork.
 	OwnNetwork()
+	// JoinNetwork precedes Create instead. enter calls its argument on a thread in the namespace in which the task is to be born.
+	JoinNetwork(enter func(start func() error) error)
 }
 
 // Confinable is a Task that can be kept from devices.

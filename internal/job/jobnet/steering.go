@@ -52,7 +52,9 @@ func localRoute(to netip.Prefix, table int) *netlink.Route {
 func (n *Network) steer() error {
 	keepLocal := func(family int, all netip.Addr) error {
 		rule := lookupRule()
-		rule.Family, rule.Mark = family, markClient
+		// A VPN client in the job adds rules that would send the replies into its tunnel. Those without a priority go
+		// before every rule whose priority is above 0.
+		rule.Family, rule.Mark, rule.Priority = family, markClient, 0
 		return except(cmp.Or(netlink.RouteReplace(localRoute(netip.PrefixFrom(all, 0), routeTable)), netlink.RuleAdd(rule)), fs.ErrExist)
 	}
 	// TCP sockets inherit the mark of their SYN, so only UDP needs connection tracking.

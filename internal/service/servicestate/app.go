@@ -9,6 +9,8 @@ type Membership struct {
 	Service string `cbor:"2,keyasint"` // the key in the Compose file
 	// Networks is sorted by name. Without any, and without Version.HostNetwork, the replicas have only loopback.
 	Networks []Attachment `cbor:"3,keyasint,omitempty"`
+	// NetworkOf names the provider: the service of the application in whose network namespace the replicas run instead.
+	NetworkOf string `cbor:"10,keyasint,omitempty"`
 }
 
 // Attachment connects a service to a private network. The service's owner and Name identify the network, so the

@@ -97,6 +97,11 @@ func nullAbove(fd int) (*os.File, error) {
 
 // spawn starts a shim in a new PID namespace, and in those that the clone flags name. The shim creates the others.
 func (d *Driver) spawn(namespaces uintptr) (*sandbox, error) {
+	return d.spawnWithin(func(start func() error) error { return start() }, namespaces)
+}
+
+// spawnWithin is spawn for a shim that inherits the namespaces of the thread on which enter calls its argument.
+func (d *Driver) spawnWithin(enter func(start func() error) error, namespaces uintptr) (*sandbox, error) {
 	link, theirs, err := newLink()
 	if err != nil {
 		return nil, err
@@ -128,11 +133,15 @@ func (d *Driver) spawn(namespaces uintptr) (*sandbox, error) {
 		return nil, err
 	}
 	forking.Lock()
-	p, err := os.StartProcess(fmt.Sprintf("/proc/self/fd/%d", d.exe), []string{shimName, shim.Arg}, &os.ProcAttr{
-		// One waits for the program's end, one is enough for all else, and few start sooner.
-		Dir: "/", Env: []string{"GOMAXPROCS=2", ShimMount + "=" + d.cfg.Mount, ShimSocket + "=" + d.cfg.Socket},
-		Files: slices.Concat([]*os.File{null, null, null, theirs}, streams, []*os.File{nums}, door),
-		Sys:   &syscall.SysProcAttr{Setsid: true, Cloneflags: unix.CLONE_NEWPID | namespaces},
+	var p *os.Process
+	err = enter(func() (err error) {
+		p, err = os.StartProcess(fmt.Sprintf("/proc/self/fd/%d", d.exe), []string{shimName, shim.Arg}, &os.ProcAttr{
+			// One waits for the program's end, one is enough for all else, and few start sooner.
+			Dir: "/", Env: []string{"GOMAXPROCS=2", ShimMount + "=" + d.cfg.Mount, ShimSocket + "=" + d.cfg.Socket},
+			Files: slices.Concat([]*os.File{null, null, null, theirs}, streams, []*os.File{nums}, door),
+			Sys:   &syscall.SysProcAttr{Setsid: true, Cloneflags: unix.CLONE_NEWPID | namespaces},
+		})
+		return err
 	})
 	forking.Unlock()
 	if err != nil {

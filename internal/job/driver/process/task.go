@@ -37,8 +37,9 @@ type task struct {
 	bound atomic.Int32 // how many processors of its own it should have; 0: none
 
 	// For the goroutine that runs the task.
-	namespaces uintptr       // clone flags that rule out a shim of the pool
-	unstarted  *net.UnixConn // the link, until the shim has its spec
+	namespaces uintptr                        // clone flags that rule out a shim of the pool
+	enter      func(start func() error) error // of JoinNetwork, which does so too
+	unstarted  *net.UnixConn                  // the link, until the shim has its spec
 	numbers    shim.Numbers
 	stays      bool // the shim of a detached job waits for another
 	reaped     bool
@@ -94,6 +95,9 @@ func (t *task) Create() (*ringbuf.Set, error) {
 // OwnNetwork implements driver.Networked.
 func (t *task) OwnNetwork() { t.namespaces = unix.CLONE_NEWNET }
 
+// JoinNetwork implements driver.Networked.
+func (t *task) JoinNetwork(enter func(start func() error) error) { t.enter = enter }
+
 // KeepShim precedes Start. It makes a detached task end as an attached one does, draining, so that it can be recycled.
 func (t *task) KeepShim() { t.stays = true }
 
@@ -111,7 +115,9 @@ func (t *task) isSpent() bool {
 }
 
 func (t *task) sandbox() (*sandbox, error) {
-	if t.namespaces != 0 {
+	if t.enter != nil {
+		return t.d.spawnWithin(t.enter, 0)
+	} else if t.namespaces != 0 {
 		return t.d.spawn(t.namespaces)
 	}
 	return t.d.take()
@@ -380,7 +386,7 @@ func (t *task) Recycle() {
 	t.control.Lock()
 	t.sending.Lock()
 	t.mu.Lock()
-	spent := t.spent || t.namespaces != 0
+	spent := t.spent || t.namespaces != 0 || t.enter != nil
 	altered := t.dir != "" || t.limited || t.leaving || t.permit != 0 && t.cg.ofShim().canFreeze()
 	box := &sandbox{proc: t.proc, link: t.link, cg: t.cg, pidLock: t.pidLock}
 	t.proc, t.link, t.cg, t.pidLock, t.reaped = nil, nil, &cgroup{}, nil, true // late calls must not reach the next job
