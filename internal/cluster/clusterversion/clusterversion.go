@@ -71,6 +71,8 @@ var (
 	SharedWebPorts = declare("shared-web-ports", Release05, "publishing port 80 or 443 beside host names")
 	// PageChecksums: 0.4 refuses the segments whose records have them.
 	PageChecksums = declare("page-checksums", Release05, "storing a checksum for each page of a block")
+	// EngineAPI: 0.4 would start such a container without the socket, and erase the labels when it changes a service.
+	EngineAPI = declare("engine-api", Release05, "giving containers Docker's socket and labels")
 )
 
 // Has reports whether a cluster of this version may use the feature.

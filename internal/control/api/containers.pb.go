@@ -44,7 +44,8 @@ type ContainerOptions struct {
 	StopSignal      string                 `protobuf:"bytes,18,opt,name=stop_signal,json=stopSignal,proto3" json:"stop_signal,omitempty"`
 	Health          *HealthCommand         `protobuf:"bytes,19,opt,name=health,proto3" json:"health,omitempty"`
 	SecretFiles     []*SecretFile          `protobuf:"bytes,20,rep,name=secret_files,json=secretFiles,proto3" json:"secret_files,omitempty"`
-	ExtraHosts      []string               `protobuf:"bytes,21,rep,name=extra_hosts,json=extraHosts,proto3" json:"extra_hosts,omitempty"` // NAME=ADDRESS
+	ExtraHosts      []string               `protobuf:"bytes,21,rep,name=extra_hosts,json=extraHosts,proto3" json:"extra_hosts,omitempty"`           // NAME=ADDRESS
+	EngineSockets   []string               `protobuf:"bytes,173,rep,name=engine_sockets,json=engineSockets,proto3" json:"engine_sockets,omitempty"` // paths at which it has the read-only Docker Engine API
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -226,6 +227,74 @@ func (x *ContainerOptions) GetExtraHosts() []string {
 	return nil
 }
 
+func (x *ContainerOptions) GetEngineSockets() []string {
+	if x != nil {
+		return x.EngineSockets
+	}
+	return nil
+}
+
+// ContainerMetadata is what the Docker Engine API tells about the containers of an application's service.
+type ContainerMetadata struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // empty: APP-SERVICE-NUMBER
+	Labels        map[string]string      `protobuf:"bytes,2,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Exposed       []string               `protobuf:"bytes,3,rep,name=exposed,proto3" json:"exposed,omitempty"` // PORT[-PORT][/PROTOCOL]
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ContainerMetadata) Reset() {
+	*x = ContainerMetadata{}
+	mi := &file_containers_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ContainerMetadata) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ContainerMetadata) ProtoMessage() {}
+
+func (x *ContainerMetadata) ProtoReflect() protoreflect.Message {
+	mi := &file_containers_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ContainerMetadata.ProtoReflect.Descriptor instead.
+func (*ContainerMetadata) Descriptor() ([]byte, []int) {
+	return file_containers_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *ContainerMetadata) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ContainerMetadata) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
+func (x *ContainerMetadata) GetExposed() []string {
+	if x != nil {
+		return x.Exposed
+	}
+	return nil
+}
+
 // HealthCommand is a health check. An unset field means the image's value, or else Docker's default.
 type HealthCommand struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -241,7 +310,7 @@ type HealthCommand struct {
 
 func (x *HealthCommand) Reset() {
 	*x = HealthCommand{}
-	mi := &file_containers_proto_msgTypes[1]
+	mi := &file_containers_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -253,7 +322,7 @@ func (x *HealthCommand) String() string {
 func (*HealthCommand) ProtoMessage() {}
 
 func (x *HealthCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_containers_proto_msgTypes[1]
+	mi := &file_containers_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -266,7 +335,7 @@ func (x *HealthCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthCommand.ProtoReflect.Descriptor instead.
 func (*HealthCommand) Descriptor() ([]byte, []int) {
-	return file_containers_proto_rawDescGZIP(), []int{1}
+	return file_containers_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *HealthCommand) GetTest() []string {
@@ -325,7 +394,7 @@ type SecretFile struct {
 
 func (x *SecretFile) Reset() {
 	*x = SecretFile{}
-	mi := &file_containers_proto_msgTypes[2]
+	mi := &file_containers_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -337,7 +406,7 @@ func (x *SecretFile) String() string {
 func (*SecretFile) ProtoMessage() {}
 
 func (x *SecretFile) ProtoReflect() protoreflect.Message {
-	mi := &file_containers_proto_msgTypes[2]
+	mi := &file_containers_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -350,7 +419,7 @@ func (x *SecretFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretFile.ProtoReflect.Descriptor instead.
 func (*SecretFile) Descriptor() ([]byte, []int) {
-	return file_containers_proto_rawDescGZIP(), []int{2}
+	return file_containers_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *SecretFile) GetSecret() string {
@@ -404,7 +473,7 @@ type ExecStart struct {
 
 func (x *ExecStart) Reset() {
 	*x = ExecStart{}
-	mi := &file_containers_proto_msgTypes[3]
+	mi := &file_containers_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -416,7 +485,7 @@ func (x *ExecStart) String() string {
 func (*ExecStart) ProtoMessage() {}
 
 func (x *ExecStart) ProtoReflect() protoreflect.Message {
-	mi := &file_containers_proto_msgTypes[3]
+	mi := &file_containers_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -429,7 +498,7 @@ func (x *ExecStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecStart.ProtoReflect.Descriptor instead.
 func (*ExecStart) Descriptor() ([]byte, []int) {
-	return file_containers_proto_rawDescGZIP(), []int{3}
+	return file_containers_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ExecStart) GetService() string {
@@ -494,7 +563,7 @@ type ExecInput struct {
 
 func (x *ExecInput) Reset() {
 	*x = ExecInput{}
-	mi := &file_containers_proto_msgTypes[4]
+	mi := &file_containers_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -506,7 +575,7 @@ func (x *ExecInput) String() string {
 func (*ExecInput) ProtoMessage() {}
 
 func (x *ExecInput) ProtoReflect() protoreflect.Message {
-	mi := &file_containers_proto_msgTypes[4]
+	mi := &file_containers_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -519,7 +588,7 @@ func (x *ExecInput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecInput.ProtoReflect.Descriptor instead.
 func (*ExecInput) Descriptor() ([]byte, []int) {
-	return file_containers_proto_rawDescGZIP(), []int{4}
+	return file_containers_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ExecInput) GetStart() *ExecStart {
@@ -568,7 +637,7 @@ type ExecOutput struct {
 
 func (x *ExecOutput) Reset() {
 	*x = ExecOutput{}
-	mi := &file_containers_proto_msgTypes[5]
+	mi := &file_containers_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -580,7 +649,7 @@ func (x *ExecOutput) String() string {
 func (*ExecOutput) ProtoMessage() {}
 
 func (x *ExecOutput) ProtoReflect() protoreflect.Message {
-	mi := &file_containers_proto_msgTypes[5]
+	mi := &file_containers_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -593,7 +662,7 @@ func (x *ExecOutput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecOutput.ProtoReflect.Descriptor instead.
 func (*ExecOutput) Descriptor() ([]byte, []int) {
-	return file_containers_proto_rawDescGZIP(), []int{5}
+	return file_containers_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ExecOutput) GetFd() int32 {
@@ -621,7 +690,7 @@ var File_containers_proto protoreflect.FileDescriptor
 
 const file_containers_proto_rawDesc = "" +
 	"\n" +
-	"\x10containers.proto\x12\aunum.v1\x1a\x1egoogle/protobuf/duration.proto\"\x8e\x05\n" +
+	"\x10containers.proto\x12\aunum.v1\x1a\x1egoogle/protobuf/duration.proto\"\xb6\x05\n" +
 	"\x10ContainerOptions\x12\x1a\n" +
 	"\bconfined\x18\x01 \x01(\bR\bconfined\x12\x1a\n" +
 	"\bhostname\x18\x02 \x01(\tR\bhostname\x12\x12\n" +
@@ -650,7 +719,15 @@ const file_containers_proto_rawDesc = "" +
 	"\x06health\x18\x13 \x01(\v2\x16.unum.v1.HealthCommandR\x06health\x126\n" +
 	"\fsecret_files\x18\x14 \x03(\v2\x13.unum.v1.SecretFileR\vsecretFiles\x12\x1f\n" +
 	"\vextra_hosts\x18\x15 \x03(\tR\n" +
-	"extraHosts\"\xa9\x02\n" +
+	"extraHosts\x12&\n" +
+	"\x0eengine_sockets\x18\xad\x01 \x03(\tR\rengineSockets\"\xbc\x01\n" +
+	"\x11ContainerMetadata\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12>\n" +
+	"\x06labels\x18\x02 \x03(\v2&.unum.v1.ContainerMetadata.LabelsEntryR\x06labels\x12\x18\n" +
+	"\aexposed\x18\x03 \x03(\tR\aexposed\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa9\x02\n" +
 	"\rHealthCommand\x12\x12\n" +
 	"\x04test\x18\x01 \x03(\tR\x04test\x125\n" +
 	"\binterval\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\binterval\x123\n" +
@@ -697,29 +774,32 @@ func file_containers_proto_rawDescGZIP() []byte {
 	return file_containers_proto_rawDescData
 }
 
-var file_containers_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_containers_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_containers_proto_goTypes = []any{
 	(*ContainerOptions)(nil),    // 0: unum.v1.ContainerOptions
-	(*HealthCommand)(nil),       // 1: unum.v1.HealthCommand
-	(*SecretFile)(nil),          // 2: unum.v1.SecretFile
-	(*ExecStart)(nil),           // 3: unum.v1.ExecStart
-	(*ExecInput)(nil),           // 4: unum.v1.ExecInput
-	(*ExecOutput)(nil),          // 5: unum.v1.ExecOutput
-	(*durationpb.Duration)(nil), // 6: google.protobuf.Duration
+	(*ContainerMetadata)(nil),   // 1: unum.v1.ContainerMetadata
+	(*HealthCommand)(nil),       // 2: unum.v1.HealthCommand
+	(*SecretFile)(nil),          // 3: unum.v1.SecretFile
+	(*ExecStart)(nil),           // 4: unum.v1.ExecStart
+	(*ExecInput)(nil),           // 5: unum.v1.ExecInput
+	(*ExecOutput)(nil),          // 6: unum.v1.ExecOutput
+	nil,                         // 7: unum.v1.ContainerMetadata.LabelsEntry
+	(*durationpb.Duration)(nil), // 8: google.protobuf.Duration
 }
 var file_containers_proto_depIdxs = []int32{
-	1, // 0: unum.v1.ContainerOptions.health:type_name -> unum.v1.HealthCommand
-	2, // 1: unum.v1.ContainerOptions.secret_files:type_name -> unum.v1.SecretFile
-	6, // 2: unum.v1.HealthCommand.interval:type_name -> google.protobuf.Duration
-	6, // 3: unum.v1.HealthCommand.timeout:type_name -> google.protobuf.Duration
-	6, // 4: unum.v1.HealthCommand.start_period:type_name -> google.protobuf.Duration
-	6, // 5: unum.v1.HealthCommand.start_interval:type_name -> google.protobuf.Duration
-	3, // 6: unum.v1.ExecInput.start:type_name -> unum.v1.ExecStart
-	7, // [7:7] is the sub-list for method output_type
-	7, // [7:7] is the sub-list for method input_type
-	7, // [7:7] is the sub-list for extension type_name
-	7, // [7:7] is the sub-list for extension extendee
-	0, // [0:7] is the sub-list for field type_name
+	2, // 0: unum.v1.ContainerOptions.health:type_name -> unum.v1.HealthCommand
+	3, // 1: unum.v1.ContainerOptions.secret_files:type_name -> unum.v1.SecretFile
+	7, // 2: unum.v1.ContainerMetadata.labels:type_name -> unum.v1.ContainerMetadata.LabelsEntry
+	8, // 3: unum.v1.HealthCommand.interval:type_name -> google.protobuf.Duration
+	8, // 4: unum.v1.HealthCommand.timeout:type_name -> google.protobuf.Duration
+	8, // 5: unum.v1.HealthCommand.start_period:type_name -> google.protobuf.Duration
+	8, // 6: unum.v1.HealthCommand.start_interval:type_name -> google.protobuf.Duration
+	4, // 7: unum.v1.ExecInput.start:type_name -> unum.v1.ExecStart
+	8, // [8:8] is the sub-list for method output_type
+	8, // [8:8] is the sub-list for method input_type
+	8, // [8:8] is the sub-list for extension type_name
+	8, // [8:8] is the sub-list for extension extendee
+	0, // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_containers_proto_init() }
@@ -733,7 +813,7 @@ func file_containers_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_containers_proto_rawDesc), len(file_containers_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   6,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -142,6 +142,7 @@ type ServiceSpec struct {
 	Network       *ServiceNetwork        `protobuf:"bytes,45,opt,name=network,proto3" json:"network,omitempty"`
 	Patience      *durationpb.Duration   `protobuf:"bytes,17,opt,name=patience,proto3" json:"patience,omitempty"`   // the wait for an unresponsive node; unset: a few seconds
 	Container     *ContainerOptions      `protobuf:"bytes,30,opt,name=container,proto3" json:"container,omitempty"` // only for the owner and administrators
+	Metadata      *ContainerMetadata     `protobuf:"bytes,173,opt,name=metadata,proto3" json:"metadata,omitempty"`  // likewise
 	App           *ServiceMembership     `protobuf:"bytes,21,opt,name=app,proto3" json:"app,omitempty"`
 	DependsOn     []*ServiceDependency   `protobuf:"bytes,22,rep,name=depends_on,json=dependsOn,proto3" json:"depends_on,omitempty"`
 	Restart       string                 `protobuf:"bytes,23,opt,name=restart,proto3" json:"restart,omitempty"`                  // always (the default), on-failure, on-failure:ATTEMPTS or no
@@ -313,6 +314,13 @@ func (x *ServiceSpec) GetPatience() *durationpb.Duration {
 func (x *ServiceSpec) GetContainer() *ContainerOptions {
 	if x != nil {
 		return x.Container
+	}
+	return nil
+}
+
+func (x *ServiceSpec) GetMetadata() *ContainerMetadata {
+	if x != nil {
+		return x.Metadata
 	}
 	return nil
 }
@@ -842,7 +850,9 @@ type ServiceProgram struct {
 	Cwd           []byte                 `protobuf:"bytes,3,opt,name=cwd,proto3" json:"cwd,omitempty"`
 	Root          string                 `protobuf:"bytes,4,opt,name=root,proto3" json:"root,omitempty"`
 	RootIsImage   bool                   `protobuf:"varint,5,opt,name=root_is_image,json=rootIsImage,proto3" json:"root_is_image,omitempty"`
-	Volumes       []string               `protobuf:"bytes,40,rep,name=volumes,proto3" json:"volumes,omitempty"` // that the image declares
+	Volumes       []string               `protobuf:"bytes,40,rep,name=volumes,proto3" json:"volumes,omitempty"`                                                                          // that the image declares
+	Labels        map[string]string      `protobuf:"bytes,173,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // the image's
+	Exposed       []string               `protobuf:"bytes,174,rep,name=exposed,proto3" json:"exposed,omitempty"`                                                                         // the image's ports
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -915,6 +925,20 @@ func (x *ServiceProgram) GetRootIsImage() bool {
 func (x *ServiceProgram) GetVolumes() []string {
 	if x != nil {
 		return x.Volumes
+	}
+	return nil
+}
+
+func (x *ServiceProgram) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
+func (x *ServiceProgram) GetExposed() []string {
+	if x != nil {
+		return x.Exposed
 	}
 	return nil
 }
@@ -1883,7 +1907,7 @@ var File_services_proto protoreflect.FileDescriptor
 
 const file_services_proto_rawDesc = "" +
 	"\n" +
-	"\x0eservices.proto\x12\aunum.v1\x1a\x10containers.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8b\a\n" +
+	"\x0eservices.proto\x12\aunum.v1\x1a\x10containers.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc4\a\n" +
 	"\vServiceSpec\x12\x18\n" +
 	"\acommand\x18\x01 \x03(\fR\acommand\x12\x10\n" +
 	"\x03env\x18\x02 \x03(\fR\x03env\x12\x10\n" +
@@ -1904,7 +1928,8 @@ const file_services_proto_rawDesc = "" +
 	"\fhost_network\x18\x10 \x01(\bR\vhostNetwork\x121\n" +
 	"\anetwork\x18- \x01(\v2\x17.unum.v1.ServiceNetworkR\anetwork\x125\n" +
 	"\bpatience\x18\x11 \x01(\v2\x19.google.protobuf.DurationR\bpatience\x127\n" +
-	"\tcontainer\x18\x1e \x01(\v2\x19.unum.v1.ContainerOptionsR\tcontainer\x12,\n" +
+	"\tcontainer\x18\x1e \x01(\v2\x19.unum.v1.ContainerOptionsR\tcontainer\x127\n" +
+	"\bmetadata\x18\xad\x01 \x01(\v2\x1a.unum.v1.ContainerMetadataR\bmetadata\x12,\n" +
 	"\x03app\x18\x15 \x01(\v2\x1a.unum.v1.ServiceMembershipR\x03app\x129\n" +
 	"\n" +
 	"depends_on\x18\x16 \x03(\v2\x1a.unum.v1.ServiceDependencyR\tdependsOn\x12\x18\n" +
@@ -1961,14 +1986,19 @@ const file_services_proto_rawDesc = "" +
 	"\bprofiles\x18\x04 \x03(\tR\bprofiles\x12\x1a\n" +
 	"\bservices\x18\x05 \x03(\tR\bservices\x12\x14\n" +
 	"\x05stamp\x18\x06 \x01(\x04R\x05stamp\x12\x18\n" +
-	"\avolumes\x18\a \x03(\tR\avolumes\"\x9a\x01\n" +
+	"\avolumes\x18\a \x03(\tR\avolumes\"\xae\x02\n" +
 	"\x0eServiceProgram\x12\x12\n" +
 	"\x04argv\x18\x01 \x03(\fR\x04argv\x12\x10\n" +
 	"\x03env\x18\x02 \x03(\fR\x03env\x12\x10\n" +
 	"\x03cwd\x18\x03 \x01(\fR\x03cwd\x12\x12\n" +
 	"\x04root\x18\x04 \x01(\tR\x04root\x12\"\n" +
 	"\rroot_is_image\x18\x05 \x01(\bR\vrootIsImage\x12\x18\n" +
-	"\avolumes\x18( \x03(\tR\avolumes\"\xbc\x03\n" +
+	"\avolumes\x18( \x03(\tR\avolumes\x12<\n" +
+	"\x06labels\x18\xad\x01 \x03(\v2#.unum.v1.ServiceProgram.LabelsEntryR\x06labels\x12\x19\n" +
+	"\aexposed\x18\xae\x01 \x03(\tR\aexposed\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xbc\x03\n" +
 	"\x11PutServiceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x123\n" +
 	"\x04mode\x18\x02 \x01(\x0e2\x1f.unum.v1.PutServiceRequest.ModeR\x04mode\x12\x1a\n" +
@@ -2081,7 +2111,7 @@ func file_services_proto_rawDescGZIP() []byte {
 }
 
 var file_services_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_services_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
+var file_services_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_services_proto_goTypes = []any{
 	(ServiceDependency_Condition)(0), // 0: unum.v1.ServiceDependency.Condition
 	(PutServiceRequest_Mode)(0),      // 1: unum.v1.PutServiceRequest.Mode
@@ -2105,56 +2135,60 @@ var file_services_proto_goTypes = []any{
 	(*ServiceFailure)(nil),           // 19: unum.v1.ServiceFailure
 	(*ServiceLogsRequest)(nil),       // 20: unum.v1.ServiceLogsRequest
 	(*ServiceOutput)(nil),            // 21: unum.v1.ServiceOutput
-	(*durationpb.Duration)(nil),      // 22: google.protobuf.Duration
-	(*ContainerOptions)(nil),         // 23: unum.v1.ContainerOptions
-	(*timestamppb.Timestamp)(nil),    // 24: google.protobuf.Timestamp
-	(*ExecInput)(nil),                // 25: unum.v1.ExecInput
-	(*ExecOutput)(nil),               // 26: unum.v1.ExecOutput
+	nil,                              // 22: unum.v1.ServiceProgram.LabelsEntry
+	(*durationpb.Duration)(nil),      // 23: google.protobuf.Duration
+	(*ContainerOptions)(nil),         // 24: unum.v1.ContainerOptions
+	(*ContainerMetadata)(nil),        // 25: unum.v1.ContainerMetadata
+	(*timestamppb.Timestamp)(nil),    // 26: google.protobuf.Timestamp
+	(*ExecInput)(nil),                // 27: unum.v1.ExecInput
+	(*ExecOutput)(nil),               // 28: unum.v1.ExecOutput
 }
 var file_services_proto_depIdxs = []int32{
 	3,  // 0: unum.v1.ServiceSpec.ports:type_name -> unum.v1.ServicePort
-	22, // 1: unum.v1.ServiceSpec.health_timeout:type_name -> google.protobuf.Duration
-	22, // 2: unum.v1.ServiceSpec.grace:type_name -> google.protobuf.Duration
+	23, // 1: unum.v1.ServiceSpec.health_timeout:type_name -> google.protobuf.Duration
+	23, // 2: unum.v1.ServiceSpec.grace:type_name -> google.protobuf.Duration
 	4,  // 3: unum.v1.ServiceSpec.network:type_name -> unum.v1.ServiceNetwork
-	22, // 4: unum.v1.ServiceSpec.patience:type_name -> google.protobuf.Duration
-	23, // 5: unum.v1.ServiceSpec.container:type_name -> unum.v1.ContainerOptions
-	5,  // 6: unum.v1.ServiceSpec.app:type_name -> unum.v1.ServiceMembership
-	7,  // 7: unum.v1.ServiceSpec.depends_on:type_name -> unum.v1.ServiceDependency
-	6,  // 8: unum.v1.ServiceMembership.networks:type_name -> unum.v1.ServiceAttachment
-	0,  // 9: unum.v1.ServiceDependency.condition:type_name -> unum.v1.ServiceDependency.Condition
-	1,  // 10: unum.v1.PutServiceRequest.mode:type_name -> unum.v1.PutServiceRequest.Mode
-	2,  // 11: unum.v1.PutServiceRequest.spec:type_name -> unum.v1.ServiceSpec
-	9,  // 12: unum.v1.PutServiceRequest.program:type_name -> unum.v1.ServiceProgram
-	8,  // 13: unum.v1.PutServiceRequest.source:type_name -> unum.v1.AppSource
-	17, // 14: unum.v1.ListServicesResponse.services:type_name -> unum.v1.Service
-	2,  // 15: unum.v1.Service.spec:type_name -> unum.v1.ServiceSpec
-	18, // 16: unum.v1.Service.replicas:type_name -> unum.v1.ServiceReplica
-	19, // 17: unum.v1.Service.failure:type_name -> unum.v1.ServiceFailure
-	24, // 18: unum.v1.Service.restart_time:type_name -> google.protobuf.Timestamp
-	8,  // 19: unum.v1.Service.source:type_name -> unum.v1.AppSource
-	24, // 20: unum.v1.ServiceFailure.time:type_name -> google.protobuf.Timestamp
-	24, // 21: unum.v1.ServiceOutput.time:type_name -> google.protobuf.Timestamp
-	10, // 22: unum.v1.Services.Put:input_type -> unum.v1.PutServiceRequest
-	15, // 23: unum.v1.Services.List:input_type -> unum.v1.ListServicesRequest
-	13, // 24: unum.v1.Services.Scale:input_type -> unum.v1.ScaleServiceRequest
-	14, // 25: unum.v1.Services.Start:input_type -> unum.v1.StartServiceRequest
-	12, // 26: unum.v1.Services.Rollback:input_type -> unum.v1.ServiceName
-	12, // 27: unum.v1.Services.Remove:input_type -> unum.v1.ServiceName
-	20, // 28: unum.v1.Services.Logs:input_type -> unum.v1.ServiceLogsRequest
-	25, // 29: unum.v1.Services.Exec:input_type -> unum.v1.ExecInput
-	11, // 30: unum.v1.Services.Put:output_type -> unum.v1.ServiceChange
-	16, // 31: unum.v1.Services.List:output_type -> unum.v1.ListServicesResponse
-	11, // 32: unum.v1.Services.Scale:output_type -> unum.v1.ServiceChange
-	11, // 33: unum.v1.Services.Start:output_type -> unum.v1.ServiceChange
-	11, // 34: unum.v1.Services.Rollback:output_type -> unum.v1.ServiceChange
-	11, // 35: unum.v1.Services.Remove:output_type -> unum.v1.ServiceChange
-	21, // 36: unum.v1.Services.Logs:output_type -> unum.v1.ServiceOutput
-	26, // 37: unum.v1.Services.Exec:output_type -> unum.v1.ExecOutput
-	30, // [30:38] is the sub-list for method output_type
-	22, // [22:30] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	23, // 4: unum.v1.ServiceSpec.patience:type_name -> google.protobuf.Duration
+	24, // 5: unum.v1.ServiceSpec.container:type_name -> unum.v1.ContainerOptions
+	25, // 6: unum.v1.ServiceSpec.metadata:type_name -> unum.v1.ContainerMetadata
+	5,  // 7: unum.v1.ServiceSpec.app:type_name -> unum.v1.ServiceMembership
+	7,  // 8: unum.v1.ServiceSpec.depends_on:type_name -> unum.v1.ServiceDependency
+	6,  // 9: unum.v1.ServiceMembership.networks:type_name -> unum.v1.ServiceAttachment
+	0,  // 10: unum.v1.ServiceDependency.condition:type_name -> unum.v1.ServiceDependency.Condition
+	22, // 11: unum.v1.ServiceProgram.labels:type_name -> unum.v1.ServiceProgram.LabelsEntry
+	1,  // 12: unum.v1.PutServiceRequest.mode:type_name -> unum.v1.PutServiceRequest.Mode
+	2,  // 13: unum.v1.PutServiceRequest.spec:type_name -> unum.v1.ServiceSpec
+	9,  // 14: unum.v1.PutServiceRequest.program:type_name -> unum.v1.ServiceProgram
+	8,  // 15: unum.v1.PutServiceRequest.source:type_name -> unum.v1.AppSource
+	17, // 16: unum.v1.ListServicesResponse.services:type_name -> unum.v1.Service
+	2,  // 17: unum.v1.Service.spec:type_name -> unum.v1.ServiceSpec
+	18, // 18: unum.v1.Service.replicas:type_name -> unum.v1.ServiceReplica
+	19, // 19: unum.v1.Service.failure:type_name -> unum.v1.ServiceFailure
+	26, // 20: unum.v1.Service.restart_time:type_name -> google.protobuf.Timestamp
+	8,  // 21: unum.v1.Service.source:type_name -> unum.v1.AppSource
+	26, // 22: unum.v1.ServiceFailure.time:type_name -> google.protobuf.Timestamp
+	26, // 23: unum.v1.ServiceOutput.time:type_name -> google.protobuf.Timestamp
+	10, // 24: unum.v1.Services.Put:input_type -> unum.v1.PutServiceRequest
+	15, // 25: unum.v1.Services.List:input_type -> unum.v1.ListServicesRequest
+	13, // 26: unum.v1.Services.Scale:input_type -> unum.v1.ScaleServiceRequest
+	14, // 27: unum.v1.Services.Start:input_type -> unum.v1.StartServiceRequest
+	12, // 28: unum.v1.Services.Rollback:input_type -> unum.v1.ServiceName
+	12, // 29: unum.v1.Services.Remove:input_type -> unum.v1.ServiceName
+	20, // 30: unum.v1.Services.Logs:input_type -> unum.v1.ServiceLogsRequest
+	27, // 31: unum.v1.Services.Exec:input_type -> unum.v1.ExecInput
+	11, // 32: unum.v1.Services.Put:output_type -> unum.v1.ServiceChange
+	16, // 33: unum.v1.Services.List:output_type -> unum.v1.ListServicesResponse
+	11, // 34: unum.v1.Services.Scale:output_type -> unum.v1.ServiceChange
+	11, // 35: unum.v1.Services.Start:output_type -> unum.v1.ServiceChange
+	11, // 36: unum.v1.Services.Rollback:output_type -> unum.v1.ServiceChange
+	11, // 37: unum.v1.Services.Remove:output_type -> unum.v1.ServiceChange
+	21, // 38: unum.v1.Services.Logs:output_type -> unum.v1.ServiceOutput
+	28, // 39: unum.v1.Services.Exec:output_type -> unum.v1.ExecOutput
+	32, // [32:40] is the sub-list for method output_type
+	24, // [24:32] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_services_proto_init() }
@@ -2170,7 +2204,7 @@ func file_services_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_services_proto_rawDesc), len(file_services_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   20,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
