@@ -23,6 +23,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/vfs"
 	"github.com/unum-os/unum/internal/job/agent"
 	"github.com/unum-os/unum/internal/job/checkpoint"
+	"github.com/unum-os/unum/internal/job/container"
 	"github.com/unum-os/unum/internal/job/dispatch"
 	"github.com/unum-os/unum/internal/job/gpu"
 	"github.com/unum-os/unum/internal/job/home"
@@ -33,6 +34,7 @@ import (
 	"github.com/unum-os/unum/internal/job/queueserver"
 	"github.com/unum-os/unum/internal/job/relay"
 	"github.com/unum-os/unum/internal/job/txserver"
+	"github.com/unum-os/unum/internal/member/members"
 	"github.com/unum-os/unum/internal/sched/consent"
 	"github.com/unum-os/unum/internal/sched/lend"
 	"github.com/unum-os/unum/internal/sched/load"
@@ -76,6 +78,7 @@ type jobHooks struct {
 	secrets  func(owner uint32, names []string) (map[string][]byte, error)
 	crowding func(service string, job ids.Job) map[ids.Node]int
 	held     func(service string, job ids.Job) bool
+	heirs    func(ctx context.Context, current bool) (container.Heirs, error)
 	notify   func(ctx context.Context, uid uint32, key, text string) error
 	leaving  func() bool
 }
@@ -94,7 +97,7 @@ func (j *jobParts) open(above jobHooks) (err error) {
 	j.restarts = restarts.New(restarts.Config{Self: j.id, State: j.state, RPC: j.ep, Log: j.log("restarts")})
 	j.manager, err = agent.NewManager(agent.ManagerConfig{Self: j.id, RPC: j.ep, Registry: j.registry, Log: j.log("agent"),
 		Dir: cfg.Dir, Output: cfg.output(), Exe: cfg.Exe, Cgroup: group, CgroupParent: cfg.JobsGroup, Socket: cfg.Socket, Clock: cfg.Clock,
-		Subnet: cfg.JobSubnet, Addresses: j.addresses, Secrets: above.secrets, Transactions: j.openTransactions(),
+		Subnet: cfg.JobSubnet, Addresses: j.addresses, Secrets: above.secrets, Heirs: above.heirs, Transactions: j.openTransactions(),
 		Accept: j.scheduler.Accept, Events: above.events, Patience: j.catalog.Patience, Drained: func() bool { return j.catalog.Drained(j.id) },
 		MoveSettings: j.moveSettings,
 		GPUs:         jobGPUs{j}, SecureRemote: j.fs.remote.SecureJob,
@@ -148,6 +151,18 @@ func (j *jobParts) open(above jobHooks) (err error) {
 	return nil
 }
 
+// uptimeOf implements home.Config.Uptime.
+func (j *jobParts) uptimeOf(ctx context.Context, n ids.Node) (time.Duration, bool) {
+	if !j.tracker.Alive(n) {
+		return 0, false
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Second) // a node that has just died must not delay a failover
+	defer cancel()
+	var report members.Report
+	_, err := j.ep.Call(ctx, n, members.MethodReport, nil, nil, &report)
+	return time.Duration(report.UptimeNs), err == nil
+}
+
 func (j *jobParts) moveSettings() consent.Settings {
 	return queueserver.MoveSettings(j.state.View())
 }
@@ -158,7 +173,7 @@ func (j *jobParts) openHome(shelf *checkpoint.Store, above jobHooks) {
 	j.home = home.New(home.Config{Self: j.id, RPC: j.ep, Registry: j.registry, Log: j.log("home"), Place: j.scheduler.Place,
 		Resolve: j.catalog.ByName, Members: j.tracker.Running, Host: j.catalog.Hostname, Explain: dispatch.Explain, Shelf: shelf, Sockets: j.mount.sockets,
 		Here: j.manager.LocalJobs(), Outages: j.judge, Clock: cfg.Clock, People: jobPeople{f.people}, Admit: j.registry.Admit, Patience: j.catalog.Patience, Degraded: j.lacksLoads,
-		Crowding: above.crowding, Held: above.held,
+		Crowding: above.crowding, Held: above.held, Uptime: j.uptimeOf,
 		Version: func() clusterversion.Version {
 			version, _ := j.state.View().Version() // after an error it has no features
 			return version

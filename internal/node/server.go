@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/gateway/procfs"
+	"github.com/unum-os/unum/internal/job/container"
 	"github.com/unum-os/unum/internal/member/datadir"
 	"github.com/unum-os/unum/internal/node/observer"
 	"github.com/unum-os/unum/internal/store/claims/claimdb"
@@ -85,6 +86,9 @@ func (s *serverParts) openServer(undo *cleanup) error {
 		},
 		crowding: func(service string, job ids.Job) map[ids.Node]int {
 			return s.provided.controller.Crowding(service, job)
+		},
+		heirs: func(ctx context.Context, current bool) (container.Heirs, error) {
+			return s.provided.controller.Heirs(ctx, s.id, current)
 		},
 		held: func(service string, job ids.Job) bool { return s.provided.controller.Held(service, job) },
 	})

@@ -234,7 +234,11 @@ func (r *Restore) adaptLaunch(b []byte) (*proto.Launch, error) {
 		for i, m := range l.Root.Mounts { // no backup has these files, and an empty directory must not pass for them
 			l.Root.Mounts[i].Create = m.Create && mounts.HostPaths(l.Root.Mounts[i:i+1]) == nil
 		}
-		r.note("%s needs %q on node %v; backups contain only /unum", cmp.Or(l.Name, "a job"), mounts.HostPaths(l.Root.Mounts), l.Root.Host)
+		if paths := mounts.HostPaths(l.Root.Mounts); len(paths) > 0 {
+			r.note("%s needs %q on node %v; backups contain only /unum", cmp.Or(l.Name, "a job"), paths, l.Root.Host)
+		} else {
+			r.note("%s runs only on node %v, which host-gateway now means", l.Name, l.Root.Host)
+		}
 	}
 	for _, d := range []*jobstate.Demand{l.Restart, l.Wants} {
 		if d != nil {

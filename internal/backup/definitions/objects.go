@@ -125,6 +125,7 @@ func (r *Restore) adaptService(ctx context.Context, o *state.Object) error {
 	}
 	s.Replicas, s.Stopped, s.Older, s.Crashes, s.Blocked = nil, nil, nil, 0, ""
 	s.Failure, s.Restarts, s.FailedJobs = servicestate.Failure{}, servicestate.Restarts{}, nil
+	s.Layers = nil
 	if s.VM { // its earlier disks may be gone
 		s.Previous, s.Earlier = nil, nil
 	}

@@ -243,7 +243,7 @@ type Root struct {
 	Processor string `cbor:"6,keyasint,omitempty"` // architecture of its programs; "": unknown
 
 	Mounts []Mount  `cbor:"40,keyasint,omitempty"`
-	Host   ids.Node `cbor:"41,keyasint,omitempty"` // the node whose own paths are among Mounts, or 0
+	Host   ids.Node `cbor:"41,keyasint,omitempty"` // the node whose own paths are among Mounts, or that host-gateway means; or 0
 
 	Kept *Kept `cbor:"50,keyasint,omitempty"`
 }

@@ -174,7 +174,7 @@ func (sc *Scheduler) place(d jobstate.Demand, taken []ids.Node) (ids.Node, []byt
 	loads := slices.DeleteFunc(sc.OwnCandidates(now), func(l policy.Load) bool { return slices.Contains(taken, l.Node) })
 	if d.Only != 0 {
 		if loads = slices.DeleteFunc(loads, func(l policy.Load) bool { return l.Node != d.Only }); len(loads) == 0 {
-			return 0, nil, errs.E(errs.Busy, "place the command", "", "it mounts a path of node %v, which is unavailable", d.Only)
+			return 0, nil, errs.E(errs.Busy, "place the command", "", "it needs a path or the address of node %v, which is unavailable", d.Only)
 		}
 	}
 	if known := sc.cfg.Cluster.Known(); len(d.Labels) > 0 {

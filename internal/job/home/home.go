@@ -73,6 +73,8 @@ type Config struct {
 	Crowding func(service string, job ids.Job) map[ids.Node]int
 	// Held reports whether a waiting replica of a service must not get a node yet.
 	Held func(service string, job ids.Job) bool
+	// Uptime returns how long a node's daemon has run, if it answers. Only containers need it.
+	Uptime func(context.Context, ids.Node) (_ time.Duration, answers bool)
 	// Patience returns the cluster's patience. Nil: 0.
 	Patience func() time.Duration
 	// Degraded reports whether Place may lack a node because of an outage. Nil: never.

@@ -13,6 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/job/container"
 	"github.com/unum-os/unum/internal/job/proto"
 )
 
@@ -37,7 +38,11 @@ func (h *Home) Give(ctx context.Context, r jobstate.Job) error {
 	if err != nil {
 		return err
 	}
-	if r.Node, r.Receipt, err = h.Choose(ctx, c); err != nil {
+	choose := h.Choose
+	if l.Driver == container.Driver && len(c.Avoid) > 0 {
+		choose = h.chooseAfterLoss
+	}
+	if r.Node, r.Receipt, err = choose(ctx, c); err != nil {
 		return errs.E(errs.Busy, "", "", "%w", err)
 	}
 	r.Spec.Again = nil

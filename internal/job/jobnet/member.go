@@ -23,8 +23,8 @@ var (
 	resolverAddr = netip.MustParseAddr("127.0.0.11")
 )
 
-// hostGateway stands for the node in an extra host.
-const hostGateway = "host-gateway"
+// HostGateway stands for the node in an extra host.
+const HostGateway = "host-gateway"
 
 // maxSettings bounds each list in a member's settings.
 const maxSettings = 64
@@ -49,7 +49,7 @@ var confWord = regexp.MustCompile(`^[A-Za-z0-9_.:*-]+$`)
 func CheckMember(m *jobstate.Member) error {
 	host := func(s string) bool {
 		name, to, _ := strings.Cut(s, "=")
-		return confWord.MatchString(name) && (to == hostGateway || parseAddr(to).IsValid() && confWord.MatchString(to))
+		return confWord.MatchString(name) && (to == HostGateway || parseAddr(to).IsValid() && confWord.MatchString(to))
 	}
 	subnet := func(s string) bool {
 		p, err := jobstate.ParseSubnet(s)
@@ -63,7 +63,7 @@ func CheckMember(m *jobstate.Member) error {
 		{m.DNS, func(s string) bool { return parseAddr(s).IsValid() }, "name server", "an IP address"},
 		{m.Search, confWord.MatchString, "search domain", "a domain name"},
 		{m.Options, confWord.MatchString, "resolver option", "an option of resolv.conf, such as ndots:2"},
-		{m.ExtraHosts, host, "extra host", "NAME=ADDRESS or NAME=" + hostGateway},
+		{m.ExtraHosts, host, "extra host", "NAME=ADDRESS or NAME=" + HostGateway},
 		{m.Subnets, subnet, "subnet", "an IPv4 subnet of /8 to /29 outside " + ServiceSubnet.String()},
 		{m.Static, func(s string) bool { return inAny(subnetsOf(m)[1:], parseAddr(s)) }, "static address", "an IPv4 address in its network's subnet"},
 	} {
@@ -128,7 +128,7 @@ func HostsFile(m *jobstate.Member, hostname string) string {
 	for _, extra := range m.ExtraHosts {
 		name, to, _ := strings.Cut(extra, "=")
 		addr := parseAddr(to)
-		if to == hostGateway {
+		if to == HostGateway {
 			addr = NodeAddress()
 		}
 		if addr.IsValid() {

@@ -168,10 +168,11 @@ func (l *term) step(ctx context.Context, s *Status, t *tracked, peers map[string
 	defer cancel()
 	next, change := plan.Next, state.ObjectChange{Delete: plan.Delete}
 	var release func(started bool)
-	if plan.Start && clock.Now() >= t.nextClaim {
+	collectLayers(s.Service, next, l.cfg.State.View().Job)
+	if plan.Start && clock.Now() >= t.nextClaim && !awaitsLayer(next, s.Observed) {
 		var err error
 		if change.Start, release, err = l.admit(ctx, next); err == nil {
-			next.Blocked, next.Replicas = "", append(next.Replicas, servicestate.Replica{Job: change.Start.ID, Version: next.Current.Number})
+			next.Blocked, next.Replicas = "", append(next.Replicas, servicestate.Replica{Job: change.Start.ID, Version: next.Current.Number, Inherits: next.TakeLayer()})
 		} else if errs.Has(err, errs.NoSpace) {
 			next.Blocked, t.nextClaim = errs.Line(err), clock.Now().Add(claimEvery)
 		} else {

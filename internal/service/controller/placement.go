@@ -45,6 +45,9 @@ func (c *Controller) Crowding(service string, job ids.Job) map[ids.Node]int {
 	}
 	l := c.layout(all[i])
 	l.Partners = partnerNodes(all[i], all)
+	if node := c.layerNode(all[i], job); node != 0 {
+		return crowdingNear(l, job, node)
+	}
 	return l.Crowding(job)
 }
 

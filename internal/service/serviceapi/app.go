@@ -167,6 +167,8 @@ func reasonsToRepeat(s *servicestate.Service, v *servicestate.Version) (lines []
 		return []string{"runs again: it has exited"}
 	case was.Failed && was.App.Name != "": // its dependents would give up at once
 		return []string{"starts again: it has failed"}
+	case gatewayNames(v) != nil && mountedBy(was).Host == 0: // release 0.4 has created it
+		return []string{"starts again: host-gateway ties it to one node"}
 	}
 	for i, d := range v.DependsOn {
 		if d.Version != was.DependsOn[i].Version && (d.Restart || !was.Run.Released && !was.Proven) {

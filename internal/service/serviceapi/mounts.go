@@ -10,7 +10,6 @@ import (
 	"strings"
 
 	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/proto"
@@ -64,24 +63,21 @@ func (sv *Server) setMounts(ctx context.Context, s *servicestate.Service, v *ser
 			return nil, err
 		}
 	}
-	if len(list) == 0 || req.Program == nil {
-		return append(remarks, sv.pinRemark(s.Name, list, host)...), mounts.Check(list)
+	host = cmp.Or(host, others.gatewayNode(v), sv.cfg.Self)
+	remarks = append(remarks, pinRemarks(s.Name, v, list, host)...)
+	if req.Program == nil || len(list) == 0 && (gatewayNames(v) == nil || l.Root == nil) {
+		return remarks, mounts.Check(list)
 	}
 	if err := sv.cfg.Home.SetMounts(ctx, l, list, host); err != nil {
 		return nil, err
 	}
+	if gatewayNames(v) != nil {
+		l.Root.Host = host
+	}
 	if l.Restart.Only = l.Root.Host; slices.ContainsFunc(list, mounts.Writes) {
 		v.Writer = jobstate.ImageDigest(l.Root.Dir)
 	}
-	return append(remarks, sv.pinRemark(s.Name, list, host)...), others.checkRivals(s, v, list, req.Program)
-}
-
-func (sv *Server) pinRemark(name string, list []jobstate.Mount, host ids.Node) []string {
-	paths := mounts.HostPaths(list)
-	if len(paths) == 0 {
-		return nil
-	}
-	return []string{fmt.Sprintf("%s runs only on node %v and cannot fail over, because it mounts %s from outside /unum", name, cmp.Or(host, sv.cfg.Self), strings.Join(paths, ", "))}
+	return remarks, others.checkRivals(s, v, list, req.Program)
 }
 
 // checkUnnamedVolumes refuses several replicas on a volume that nobody has asked them to share.

@@ -66,7 +66,7 @@ func (sv *Server) put(ctx context.Context, req *api.PutServiceRequest) (*api.Ser
 	if err != nil {
 		return nil, err
 	}
-	remarks = append(remarks, others.networkRemarks(req)...)
+	remarks = slices.Concat(remarks, others.networkRemarks(req), failoverRemarks(was, req))
 	sv.SetLaunch(was, &v, l)
 	s, act := was.Clone(), "update service"
 	resp := &api.ServiceChange{Remarks: remarks, Created: was.Mod == 0, Failures: was.Failure.Count, Differences: differences(&was.Current, &v)}
@@ -76,7 +76,9 @@ func (sv *Server) put(ctx context.Context, req *api.PutServiceRequest) (*api.Ser
 	if len(resp.Differences) > 0 {
 		rollout.Update(s, v)
 	} else if resp.Differences = reasonsToRepeat(was, &v); len(resp.Differences) > 0 || req.Mode == api.PutServiceRequest_UPDATE {
-		rollout.Restart(s, v)
+		if rollout.Restart(s, v); req.Mode != api.PutServiceRequest_UPDATE { // as docker compose up starts the same container
+			s.PassLayers(was.Current.Number)
+		}
 	}
 	updated := s.Latest != was.Latest
 	if err := setSource(s, req.Source); err != nil {

@@ -43,6 +43,9 @@ type Service struct {
 	// Resume is what Wanted becomes when a stopped service starts. It is nil if release 0.4 has stopped the service.
 	Resume *uint32 `cbor:"170,keyasint,omitempty"`
 
+	// Layers are those of replicas that have ended, and wait for successors. The newest is last.
+	Layers []Layer `cbor:"180,keyasint,omitempty"`
+
 	LastWriter string `cbor:"40,keyasint,omitempty"` // the Version.Writer or AppImage that has run most recently
 
 	// SeesClients is false for the services of release 0.3, whose access rules and routes expect a local source address.
@@ -136,6 +139,7 @@ type Replica struct {
 	Ready    bool    `cbor:"4,keyasint,omitempty"`  // it has been healthy for a while, at some time
 	Replace  bool    `cbor:"5,keyasint,omitempty"`  // it is to make way for a successor, after a restart or on another node
 	Restarts uint64  `cbor:"10,keyasint,omitempty"` // of its job, as far as Service.Restarts counts them
+	Inherits Layer   `cbor:"180,keyasint,omitzero"` // from its predecessor
 }
 
 // Failure describes a replica that ended, stayed unhealthy or could not start.
@@ -191,6 +195,7 @@ func (s *Service) Active() []*Version {
 func (s *Service) Clone() *Service {
 	c := *s
 	c.Replicas, c.Older, c.Stopped = slices.Clone(s.Replicas), slices.Clone(s.Older), slices.Clone(s.Stopped)
+	c.Layers = slices.Clone(s.Layers)
 	if s.Previous != nil {
 		c.Previous = new(*s.Previous)
 	}
