@@ -128,6 +128,7 @@ type Spec struct {
 	Mounts []string `cbor:"40,keyasint,omitempty"` // in the long form of --mount
 
 	Container container.Options `cbor:"30,keyasint,omitzero"`
+	Metadata  *Metadata         `cbor:"173,keyasint,omitzero"` // nil outside an application, and before the feature engine-api
 }
 
 // Replica is one job of a service. The job's record says where it runs. A replica stays in the service's record
