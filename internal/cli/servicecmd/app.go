@@ -10,7 +10,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/table"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
@@ -22,7 +21,7 @@ func appCommand() *cobra.Command {
 		Long: `An application is the set of services that unum apply has made from a Compose file. Each is an ordinary
 service named APP-SERVICE, so unum service also works on it.`,
 		Example: "  unum apply compose.yaml\n  unum app list shop\n  unum service exec -it shop-db sh"}
-	cmd.AddCommand(appListCommand(), appLogsCommand(), appStopCommand(), appRemoveCommand())
+	cmd.AddCommand(appListCommand(), appLogsCommand(), appStartCommand(), appRestartCommand(), appStopCommand(), appRemoveCommand())
 	for _, sub := range cmd.Commands() {
 		sub.ValidArgsFunction = appNames
 	}
@@ -41,14 +40,14 @@ func onApp(f func(in *invocation, a *app.App, rest []string) error) func(*cobra.
 }
 
 // changesApp makes cmd call f. Unlike onApp, it takes another user's application only with --user.
-func changesApp(cmd *cobra.Command, f func(*invocation, *app.App) error) *cobra.Command {
+func changesApp(cmd *cobra.Command, f func(in *invocation, a *app.App, rest []string) error) *cobra.Command {
 	owner := cmd.Flags().String("user", "", "the application's owner, if it is another `USER` (administrators)")
 	cmd.RunE = run(func(in *invocation, args []string) error {
 		a, err := in.user().FindOwned(in.ctx, args[0], *owner)
 		if err != nil {
 			return err
 		}
-		return f(in, a)
+		return f(in, a, args[1:])
 	})
 	return cmd
 }
@@ -154,16 +153,13 @@ func appLogsCommand() *cobra.Command {
 		Example: "  unum app logs shop\n  unum app logs -f -t --tail 20 shop web db"}
 	flags := newLogFlags(cmd)
 	cmd.RunE = onApp(func(in *invocation, a *app.App, chosen []string) error {
-		for _, name := range chosen {
-			if !slices.ContainsFunc(a.Services, func(s *api.Service) bool { return s.Spec.App.Service == name || s.Name == name }) {
-				return errs.E(errs.NotFound, "", "", "application %s has no service %q", a.Name, name).WithRemedy("unum app list %s", a.Name)
-			}
+		services, err := a.Select(chosen...)
+		if err != nil {
+			return err
 		}
 		labels := map[string]string{}
-		for _, s := range a.Services {
-			if key := s.Spec.App.Service; len(chosen) == 0 || slices.Contains(chosen, key) || slices.Contains(chosen, s.Name) {
-				labels[s.Name] = key + " "
-			}
+		for _, s := range services {
+			labels[s.Name] = s.Spec.App.Service + " "
 		}
 		return in.printLogs(labels, flags)
 	})
@@ -171,14 +167,14 @@ func appLogsCommand() *cobra.Command {
 }
 
 func appStopCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "stop APP", Short: "Stop an application until it is applied again", Args: cobra.ExactArgs(1),
+	cmd := &cobra.Command{Use: "stop APP", Short: "Stop an application until it is started or applied again", Args: cobra.ExactArgs(1),
 		Long:    "Stop an application's services, each before those on which it depends. They keep their names, ports and data.",
 		Example: "  unum app stop shop"}
-	return changesApp(cmd, func(in *invocation, a *app.App) error {
+	return changesApp(cmd, func(in *invocation, a *app.App, _ []string) error {
 		if err := in.user().Stop(in.ctx, a); err != nil {
 			return err
 		}
-		printf(in.out, "application %s is stopped; unum apply starts it again\n", a.Name)
+		printf(in.out, "application %s is stopped; unum app start %[1]s starts it again\n", a.Name)
 		return nil
 	})
 }
@@ -189,7 +185,7 @@ func appRemoveCommand() *cobra.Command {
 remain, so applying the files again brings the data back.`,
 		Example: "  unum app remove shop\n  unum app remove shop --volumes"}
 	volumes := cmd.Flags().Bool("volumes", false, "also delete its named and anonymous volumes, but no external volumes or mounted paths")
-	return changesApp(cmd, func(in *invocation, a *app.App) error {
+	return changesApp(cmd, func(in *invocation, a *app.App, _ []string) error {
 		deleted, err := in.user().Remove(in.ctx, a, *volumes)
 		if err != nil {
 			return err

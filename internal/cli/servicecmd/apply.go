@@ -51,6 +51,7 @@ file's directory by default.` + exitCodes,
 		Example: "  unum apply compose.yaml --dry-run\n  unum apply compose.yaml production.yaml --profile metrics\n  unum apply shop.toml"}
 	var input compose.Input
 	var o app.Options
+	var data appfiles.Choice
 	f := cmd.Flags()
 	f.BoolVar(&o.DryRun, "dry-run", false, "only show what would change, without pulling images")
 	f.StringVar(&input.Name, "name", "", "Compose: the application's `NAME` (default: the key name, or the directory's name)")
@@ -58,6 +59,8 @@ file's directory by default.` + exitCodes,
 	f.StringArrayVar(&input.EnvFiles, "env-file", nil, "Compose: read variables from `FILE` instead of .env; repeatable")
 	f.BoolVar(&input.AllowUnset, "allow-unset", false, "Compose: take an undefined variable as empty, instead of refusing it")
 	f.BoolVar(&o.RemoveOrphans, "remove-orphans", false, "Compose: remove the application's services that the files no longer have")
+	f.StringArrayVar(&data.Replace, "replace-data", nil, "Compose: start from your files in the relative `PATH`, and set the application's copy aside; repeatable")
+	f.BoolVar(&data.Keep, "keep-data", false, "Compose: continue with the application's copies of relative paths that you have deleted or restored")
 	drafts := f.Bool("check-drafts", false, "for the console: a dry run, with a JSON object of paths and their unsaved texts on standard input")
 	f.Lookup("check-drafts").Hidden = true
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -77,9 +80,9 @@ file's directory by default.` + exitCodes,
 			if err != nil {
 				return err
 			}
-			return run(func(in *invocation, _ []string) error { return in.applyApp(a, o) })(cmd, args)
+			return run(func(in *invocation, _ []string) error { return in.applyApp(a, o, data) })(cmd, args)
 		}
-		if len(args) > 1 || slices.ContainsFunc([]string{"name", "profile", "env-file", "allow-unset", "remove-orphans"}, f.Changed) {
+		if len(args) > 1 || slices.ContainsFunc([]string{"name", "profile", "env-file", "allow-unset", "remove-orphans", "replace-data", "keep-data"}, f.Changed) {
 			return errs.E(errs.Invalid, "", src.name, "a TOML file takes neither further files nor the flags for Compose")
 		}
 		items, err := parseItems(src.name, src.dir, bytes.NewReader(src.text))

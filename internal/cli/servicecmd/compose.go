@@ -8,17 +8,19 @@ import (
 
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/service/app"
+	"github.com/unum-os/unum/internal/service/appfiles"
 	"github.com/unum-os/unum/internal/service/compose"
 	"github.com/unum-os/unum/internal/service/rollout"
 )
 
 func (in *invocation) user() app.User { return app.User{Daemon: in.daemon, UID: uint32(os.Geteuid())} }
 
-func (in *invocation) applyApp(a *compose.App, o app.Options) error {
+func (in *invocation) applyApp(a *compose.App, o app.Options, data appfiles.Choice) error {
 	if err := RequireAPI(in.ctx, in.daemon, "most of a Compose file"); err != nil {
 		return err
 	}
-	plan, err := in.user().Plan(in.ctx, a, app.Local{Daemon: in.daemon}, o)
+	data.Time = time.Now()
+	plan, err := in.user().Plan(in.ctx, a, app.Local{Daemon: in.daemon, Data: &data}, o)
 	if err != nil {
 		return err
 	}
@@ -43,17 +45,25 @@ func (in *invocation) applyApp(a *compose.App, o app.Options) error {
 	return in.awaitApp(a.Name, plan.Steps)
 }
 
-// awaitApp follows the services in the order of their start, and tells the user what became of each.
-func (in *invocation) awaitApp(name string, steps []app.Step) error {
-	var failed []string
+// awaitSteps follows services in the order of their start, tells the user what became of each, and returns those that have failed.
+func (in *invocation) awaitSteps(steps []app.Step) (failed []string, _ error) {
 	for _, step := range steps {
 		ok, err := in.awaitStep(step, mustComplete(steps, step.Request.Name), failed)
 		if err != nil {
-			return err
+			return nil, err
 		}
 		if !ok {
 			failed = append(failed, step.Request.Name)
 		}
+	}
+	return failed, nil
+}
+
+// awaitApp is awaitSteps for a whole application.
+func (in *invocation) awaitApp(name string, steps []app.Step) error {
+	failed, err := in.awaitSteps(steps)
+	if err != nil {
+		return err
 	}
 	a, err := in.user().Find(in.ctx, name)
 	if err != nil {

@@ -17,7 +17,10 @@ import (
 )
 
 // Local is the Workspace of a process that has the user's rights and no others. The daemon must not use it.
-type Local struct{ Daemon *api.Client }
+type Local struct {
+	Daemon *api.Client
+	Data   *appfiles.Choice // about the copies of relative paths; nil: they stay without a question
+}
 
 // Resolve pulls the image of a request, if it has one, and sets its program.
 func (Local) Resolve(ctx context.Context, req *api.PutServiceRequest) error {
@@ -71,5 +74,16 @@ func (l Local) Place(ctx context.Context, a *compose.App, specs []*api.ServiceSp
 			return nil, err
 		}
 	}
-	return appfiles.Place(ctx, l.Daemon, appfiles.Project{App: a.Name, Dir: string(a.Source.Dir), NamedByDir: a.NamedByDir}, specs, dryRun)
+	project := appfiles.Project{App: a.Name, Dir: string(a.Source.Dir), NamedByDir: a.NamedByDir, Choice: l.Data}
+	if l.Data != nil {
+		u := User{Daemon: l.Daemon, UID: uint32(os.Geteuid())}
+		services, err := u.services(ctx)
+		if err != nil {
+			return nil, err
+		}
+		project.Idle = !slices.ContainsFunc(services, func(s *api.Service) bool {
+			return s.Uid == u.UID && s.Spec.GetApp().GetName() == a.Name && !slices.Contains([]string{"stopped", "completed", "exited"}, s.State)
+		})
+	}
+	return appfiles.Place(ctx, l.Daemon, project, specs, dryRun)
 }

@@ -6,6 +6,7 @@
 //
 // Invariants:
 //   - A file that the application has changed is never replaced. If the user has changed it too, nothing is copied.
+//     Only a Choice replaces a whole path, and the earlier copy is then renamed, not deleted.
 //   - Files are deleted only from paths that are mounted read-only.
 //
 // Failures: each file is replaced by a rename, and an interrupted copy continues at the next apply.
@@ -46,6 +47,9 @@ func Place(ctx context.Context, c *api.Client, p Project, specs []*api.ServiceSp
 	}
 	if p.Dir == "" || len(relative) == 0 {
 		assign(Volume(p.App), "", relative)
+		if _, err := p.replacedNames(nil); err != nil {
+			return nil, err
+		}
 	} else if remarks, err = p.place(ctx, c, lists, relative, dryRun); err != nil {
 		return nil, err
 	}
@@ -70,14 +74,19 @@ func (p Project) place(ctx context.Context, c *api.Client, lists [][]jobstate.Mo
 		written = append(written, m.Source)
 	}
 	volume, sources := filepath.Join(store.Directory, Volume(p.App)), assign(Volume(p.App), p.Dir, relative)
-	if err := cmp.Or(checkStale(volume, relative, written), checkSplit(p.Dir, slices.Concat(lists...), sources)); err != nil || len(sources) == 0 {
+	if err := cmp.Or(checkStale(volume, relative, written), checkSplit(p.Dir, slices.Concat(lists...), sources)); err != nil {
+		return nil, err
+	}
+	if len(sources) == 0 {
+		_, err := p.replacedNames(nil)
 		return nil, err
 	}
 	remarks, err := p.checkOrigin(volume)
 	if err != nil {
 		return nil, err
 	}
-	more, err := update(ctx, volume, sources, dryRun)
+	p.moved = len(remarks) > 0
+	more, err := update(ctx, p, volume, sources, dryRun)
 	if err == nil && !dryRun {
 		err = p.noteOrigin(volume)
 	}

@@ -54,7 +54,7 @@ func TestApplyAgain(t *testing.T) {
 			sh(t, "mkdir -p p/data p/site/old p/site/up; ln -s none p/site/l; echo 1 | tee shared p/.env p/conf p/data/db p/data/log p/site/old/f p/site/up/f")
 			apply := func(dryRun bool) ([]jobstate.Mount, []string, error) {
 				list, sources := assigned(t, dir+"/p", "./conf:/conf", "./data:/data", "./site:/site:ro", "./site/up:/up", "./new:/new", "../shared:/shared")
-				remarks, err := update(t.Context(), dir+"/v", sources, dryRun)
+				remarks, err := update(t.Context(), Project{}, dir+"/v", sources, dryRun)
 				return list, remarks, err
 			}
 			planned, _, _ := apply(true)

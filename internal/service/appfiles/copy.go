@@ -15,6 +15,7 @@ import (
 	"path/filepath"
 	"slices"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -22,14 +23,14 @@ import (
 	"github.com/unum-os/unum/internal/sys/beneath"
 )
 
-// The record is a file in the volume with one line for each copied name.
+// The record is a file in the volume with one line for each copied name. Its modification time is that of the last apply.
 const (
 	recordName = ".unum-copied"
 	recordLine = "%q %q %d %d %o\n"
 )
 
 // update brings the volume at dir up to date.
-func update(ctx context.Context, dir string, sources map[string]*source, dryRun bool) (_ []string, err error) {
+func update(ctx context.Context, project Project, dir string, sources map[string]*source, dryRun bool) (_ []string, err error) {
 	p := &plan{dir: dir, sources: sources, copied: map[string]state{}}
 	if !dryRun {
 		if err := os.MkdirAll(dir, 0o755); err != nil {
@@ -37,12 +38,25 @@ func update(ctx context.Context, dir string, sources map[string]*source, dryRun 
 		}
 	}
 	if p.volume, err = os.OpenRoot(dir); err == nil {
-		defer p.volume.Close()
+		defer func() {
+			if p.volume != nil { // it may have been replaced
+				p.volume.Close()
+			}
+		}()
 		err = p.readRecord()
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
+	if project.Choice != nil {
+		if err := p.planReplacements(project); err != nil {
+			return nil, err
+		}
+		if err := p.checkResets(ctx, project); err != nil {
+			return nil, err
+		}
+	}
+	record := maps.Clone(p.copied)
 	for _, top := range slices.Sorted(maps.Keys(sources)) {
 		if err := p.add(ctx, top); err != nil {
 			return nil, err
@@ -52,18 +66,26 @@ func update(ctx context.Context, dir string, sources map[string]*source, dryRun 
 	if dryRun {
 		return p.remarks, nil
 	}
+	if slices.Contains(p.replaced, ".") {
+		if err := p.setVolumeAside(); err != nil {
+			return nil, err
+		}
+	}
 	top, err := p.volume.Open(".")
 	if err != nil {
 		return nil, err
 	}
 	defer top.Close()
 	p.top = beneath.File{Handle: beneath.Handle(top.Fd()), Path: dir}
+	if err := p.setAside(record); err != nil {
+		return nil, err
+	}
 	for _, s := range p.steps {
 		if err := cmp.Or(ctx.Err(), p.do(s)); err != nil {
 			return nil, err
 		}
 	}
-	return p.remarks, p.writeRecord()
+	return p.remarks, p.writeRecord(p.copied, time.Now())
 }
 
 func (p *plan) readRecord() error {
@@ -72,7 +94,11 @@ func (p *plan) readRecord() error {
 		return err
 	}
 	defer f.Close()
-	p.copied = parseRecord(f)
+	info, err := f.Stat()
+	if err != nil {
+		return err
+	}
+	p.copied, p.recordTime = parseRecord(f), info.ModTime()
 	return nil
 }
 
@@ -89,13 +115,14 @@ func parseRecord(r io.Reader) map[string]state {
 	return copied
 }
 
-func (p *plan) writeRecord() error {
+func (p *plan) writeRecord(record map[string]state, at time.Time) error {
 	var b bytes.Buffer
-	for name, s := range p.copied {
+	for name, s := range record {
 		fmt.Fprintf(&b, recordLine, name, s.Sum, s.Size, s.Time, uint32(s.Mode))
 	}
+	stamp := unix.NsecToTimespec(at.UnixNano())
 	return p.replace(p.top, recordName, func(tmp string) error {
-		return p.write(tmp, &b, func(beneath.Handle) error { return nil })
+		return p.write(tmp, &b, func(file beneath.Handle) error { return file.SetTimes(stamp, stamp) })
 	})
 }
 

@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"syscall"
+	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/job/rootfs/mounts"
@@ -96,17 +97,21 @@ type plan struct {
 	copied  map[string]state // by name in the volume
 	steps   []step
 	remarks []string
+
+	recordTime  time.Time // of the last apply, by the clock of the user's machine
+	replaced    []string  // the names whose copies are set aside
+	asideSuffix string
 }
 
 func (p *plan) describeCopy(name string) (state, error) {
-	if p.volume == nil {
+	if p.volume == nil || p.replaces(name) {
 		return state{}, nil
 	}
 	return describe(p.volume, name, state{})
 }
 
 func (p *plan) exists(name string) bool {
-	if p.volume == nil {
+	if p.volume == nil || p.replaces(name) {
 		return false
 	}
 	_, err := p.volume.Lstat(name)
@@ -182,7 +187,7 @@ func (p *plan) compare(name, local string) error {
 		return err
 	case there.Sum != missing && (there.Sum != was.Sum || there.Sum == directory || now.Sum == directory):
 		return errs.E(errs.Exists, "", "", "both %s and the application's %s have changed, so nothing was copied", local, filepath.Join(p.dir, name)).
-			WithRemedy("make them equal, or move the unwanted one away")
+			WithRemedy("make them equal, or move the unwanted one away; for a whole path of a Compose file, see --replace-data in unum apply --help")
 	}
 	p.steps = append(p.steps, step{name: name, local: local})
 	return nil

@@ -16,6 +16,11 @@ type Project struct {
 	App        string // empty: the volume is named after Dir
 	Dir        string // empty: no file is accessed
 	NamedByDir bool   // nobody chose App, so an unrelated directory may have the same name
+
+	Choice *Choice // nil: the command offers none, so the copies always stay
+	Idle   bool    // no service of the application runs
+
+	moved bool // the last copy came from another directory
 }
 
 // originName is a symbolic link in the volume. Its text is the directory of the last copy.

@@ -40,7 +40,7 @@ func TestDataIsNeitherMixedNorSplit(t *testing.T) {
 		{"b", "./data:/d", false, "<nil>"},
 	} {
 		spec := &api.ServiceSpec{Mounts: strings.Fields(strings.ReplaceAll(c.mounts, "TOP", top))}
-		remarks, err := Place(t.Context(), &api.Client{Images: storeAt{dir: top}}, Project{"shop", c.dir, !c.chosen}, []*api.ServiceSpec{spec}, false)
+		remarks, err := Place(t.Context(), &api.Client{Images: storeAt{dir: top}}, Project{App: "shop", Dir: c.dir, NamedByDir: !c.chosen}, []*api.ServiceSpec{spec}, false)
 		if got := strings.ReplaceAll(fmt.Sprint(spec.Mounts, remarks, err), top, "TOP"); !strings.Contains(got, c.want) {
 			t.Errorf("%+v: %s", c, got)
 		}

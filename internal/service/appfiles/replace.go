@@ -1,0 +1,237 @@
+package appfiles
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/job/rootfs/mounts"
+	"github.com/unum-os/unum/internal/sys/beneath"
+)
+
+// Choice is the user's decision about the paths whose copies the application has changed.
+type Choice struct {
+	Time    time.Time // of the command; it names the copies that are set aside
+	Replace []string  // as in the Compose file; the local files take the place of their copies
+	Keep    bool      // the other copies stay, even if the user has deleted or restored the local files
+}
+
+// replacedNames returns the names in the volume of the paths to replace.
+func (p Project) replacedNames(sources map[string]*source) (names []string, _ error) {
+	if p.Choice == nil {
+		return nil, nil
+	}
+	for _, path := range p.Choice.Replace {
+		local := path
+		if !filepath.IsAbs(path) {
+			local = filepath.Join(p.Dir, path)
+		}
+		if target, err := filepath.EvalSymlinks(local); err == nil {
+			local = target
+		}
+		found := len(names)
+		for name, s := range sources {
+			if s.local == filepath.Clean(local) {
+				names = append(names, name)
+			}
+		}
+		if len(names) == found {
+			return nil, errs.E(errs.Invalid, "", "--replace-data", "%q is not a relative path of the application that is copied into /unum", path)
+		}
+	}
+	if len(names) > 0 && !p.Idle {
+		return nil, errs.E(errs.Busy, "", "", "the data of application %s cannot be replaced while it runs", p.App).WithRemedy("unum app stop %s", p.App)
+	}
+	slices.Sort(names)
+	return slices.Compact(names), nil
+}
+
+// replaces reports whether the copy of a name is to be set aside, so that the plan must take it as missing.
+func (p *plan) replaces(name string) bool {
+	return slices.ContainsFunc(p.replaced, func(top string) bool { return top == "." || mounts.Within(name, top) })
+}
+
+// planReplacements precedes the comparison of the files.
+func (p *plan) planReplacements(project Project) error {
+	names, err := project.replacedNames(p.sources)
+	if err != nil {
+		return err
+	}
+	p.asideSuffix = asideSuffix(project.Choice.Time)
+	for _, name := range names {
+		if p.exists(name) { // not within an earlier one
+			p.replaced = append(p.replaced, name)
+			p.remarks = append(p.remarks, fmt.Sprintf("%s replaces the application's data, which moves to %s",
+				p.sources[name].local, filepath.Join(p.dir, name)+p.asideSuffix))
+		}
+	}
+	maps.DeleteFunc(p.copied, func(name string, _ state) bool { return p.replaces(name) })
+	return nil
+}
+
+// asideSuffix returns what is appended to the name of a copy that is replaced. The copy stays in its directory, because a
+// move to another needs write permission for the copy, which may belong to a user of a container.
+func asideSuffix(now time.Time) string { return now.UTC().Format(".replaced-20060102-150405") }
+
+// setVolumeAside replaces the whole volume with an empty one.
+func (p *plan) setVolumeAside() (err error) {
+	if err := unix.Renameat2(unix.AT_FDCWD, p.dir, unix.AT_FDCWD, p.dir+p.asideSuffix, unix.RENAME_NOREPLACE); err != nil {
+		return beneath.PathError("rename", p.dir, err)
+	}
+	if err := os.Mkdir(p.dir, 0o755); err != nil {
+		return err
+	}
+	p.steps = slices.DeleteFunc(p.steps, func(s step) bool { return s.name == "." })
+	p.volume.Close()
+	p.volume, err = os.OpenRoot(p.dir)
+	return err
+}
+
+// setAside renames the copies that are replaced. It first removes their lines from the record of the last apply, or else
+// an interrupted copy would pass for a complete one.
+func (p *plan) setAside(record map[string]state) error {
+	if len(p.replaced) == 0 || slices.Contains(p.replaced, ".") {
+		return nil
+	}
+	if err := p.writeRecord(record, p.recordTime); err != nil {
+		return err
+	}
+	for _, name := range p.replaced {
+		dir, err := p.open(filepath.Dir(name), false)
+		if err != nil {
+			return err
+		}
+		err = dir.Rename(filepath.Base(name), dir.Handle, filepath.Base(name)+p.asideSuffix)
+		if dir.Close(); err != nil {
+			return beneath.PathError("rename", filepath.Join(p.dir, name), err)
+		}
+	}
+	return nil
+}
+
+// checkResets looks for writable paths whose local files the application would not see, as it would under Docker. Before
+// a start, each gets a remark, and one that the user has deleted or restored needs a Choice.
+func (p *plan) checkResets(ctx context.Context, project Project) error {
+	var undecided, flags []string
+	for _, top := range slices.Sorted(maps.Keys(p.sources)) {
+		s := p.sources[top]
+		if !s.writable() || !p.exists(top) {
+			continue
+		}
+		reset := ""
+		if !project.moved { // or else every file is new
+			reset = p.findReset(top)
+		}
+		if reset == "" && !project.Idle {
+			continue
+		}
+		differs, err := p.diverged(ctx, top)
+		if err != nil {
+			return err
+		}
+		path, _ := filepath.Rel(project.Dir, s.local)
+		if path != "." && !strings.HasPrefix(path, "../") {
+			path = "./" + path
+		}
+		flag, there := "--replace-data "+path, filepath.Join(p.dir, top)
+		switch {
+		case !differs && (reset != deleted || len(p.recorded(top)) == 1 && p.copied[top].Sum == directory): // the two are equal
+		case !project.Idle:
+			p.remarks = append(p.remarks, fmt.Sprintf("%s was %s, but the application continues with %s; to replace that, run unum app stop %s and apply with %s",
+				s.local, reset, there, project.App, flag))
+		case reset != "" && !project.Choice.Keep:
+			undecided, flags = append(undecided, fmt.Sprintf("%s was %s, but the application has other data in %s", s.local, reset, there)), append(flags, flag)
+		default:
+			if reset == deleted { // so that the next start does not ask again
+				for _, name := range p.recorded(top) {
+					delete(p.copied, name)
+				}
+			}
+			p.remarks = append(p.remarks, fmt.Sprintf("the application continues with its data in %s, not with %s; to start from the latter, stop it and apply with %s",
+				there, s.local, flag))
+		}
+	}
+	if len(undecided) > 0 {
+		return errs.E(errs.Exists, "", "", "%s", strings.Join(undecided, "; ")).
+			WithRemedy("%s to start from your files and set the application's aside, or --keep-data to continue with the application's", strings.Join(flags, " "))
+	}
+	return nil
+}
+
+// What the user has done to a path.
+const (
+	deleted  = "deleted or emptied"
+	restored = "restored or created again"
+)
+
+// findReset returns what the user has done to a source since the last apply, or "". The content of a restored file may
+// match the record, so only its change time reveals it.
+func (p *plan) findReset(top string) string {
+	local, names := p.sources[top].local, p.recorded(top)
+	if len(names) == 0 {
+		return ""
+	}
+	newer := func(t unix.StatxTimestamp) bool { return time.Unix(t.Sec, int64(t.Nsec)).After(p.recordTime) }
+	left := 0
+	for _, name := range names {
+		rest, _ := filepath.Rel(top, name)
+		path, was := filepath.Join(local, rest), p.copied[name]
+		var st unix.Statx_t
+		if unix.Statx(unix.AT_FDCWD, path, unix.AT_SYMLINK_NOFOLLOW, unix.STATX_CTIME|unix.STATX_BTIME, &st) != nil {
+			continue // the comparison reports any error but a missing file
+		}
+		left++
+		if was.Sum == directory && name == top && st.Mask&unix.STATX_BTIME != 0 && newer(st.Btime) {
+			return restored
+		}
+		if was.Sum != directory && newer(st.Ctime) && p.changed(name) {
+			if now, err := describe(machine{}, path, was); err == nil && now.Sum == was.Sum && now.Mode == was.Mode { // or else it is an edit
+				return restored
+			}
+		}
+	}
+	if entries, _ := os.ReadDir(local); left == 0 || left == 1 && len(names) > 1 && len(entries) == 0 {
+		return deleted
+	}
+	return ""
+}
+
+// changed reports whether the copy of a name differs from the record. One that the user may not read counts as changed.
+func (p *plan) changed(name string) bool {
+	was := p.copied[name]
+	if info, err := p.volume.Lstat(name); err != nil || info.Mode().IsRegular() && info.Size() != was.Size {
+		return true
+	}
+	there, err := describe(p.volume, name, was)
+	return err != nil || there.Sum != was.Sum
+}
+
+// diverged reports whether the application has added, changed or deleted anything in the copy of a source.
+func (p *plan) diverged(ctx context.Context, top string) (found bool, _ error) {
+	err := fs.WalkDir(p.volume.FS(), top, func(name string, e fs.DirEntry, err error) error {
+		switch {
+		case ctx.Err() != nil:
+			return ctx.Err()
+		case err != nil && !errors.Is(err, fs.ErrNotExist):
+		case err != nil, name == top && e.IsDir(), name == recordName, name == originName:
+			return nil
+		case name != top && p.sources[name] != nil && e.IsDir():
+			return fs.SkipDir
+		case name != top && p.sources[name] != nil, !p.changed(name):
+			return nil
+		}
+		found = true
+		return fs.SkipAll
+	})
+	return found || slices.ContainsFunc(p.recorded(top), func(name string) bool { return !p.exists(name) }), err
+}
