@@ -45,6 +45,11 @@ func (o *Options) Check() error {
 			return invalid("secret %.100q: want an absolute target and a mode of at most 0777", f.Secret)
 		}
 	}
+	for _, target := range o.EngineSockets {
+		if !isTarget(target) {
+			return invalid("invalid path %.100q for Docker's socket: want an absolute path", target)
+		}
+	}
 	return cmp.Or(errorOf(ParseAll(o.Devices, ParseDevice)), errorOf(ParseAll(o.Ulimits, ParseUlimit)),
 		errorOf(ParseAll(o.Sysctls, ParseSysctl)), errorOf(ParseAll(o.ExtraHosts, ParseHost)),
 		errorOf(ParseSignal(o.StopSignal)), errorOf(o.Security()), o.Health.Check())

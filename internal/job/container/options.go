@@ -45,6 +45,8 @@ type Options struct {
 	Health      Health       `cbor:"19,keyasint,omitzero"`
 	SecretFiles []SecretFile `cbor:"20,keyasint,omitempty"`
 	ExtraHosts  []string     `cbor:"21,keyasint,omitempty"` // NAME=ADDRESS
+
+	EngineSockets []string `cbor:"173,keyasint,omitempty"` // absolute paths at which it has the read-only Docker Engine API
 }
 
 // IsZero reports whether nothing is set.

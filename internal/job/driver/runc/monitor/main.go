@@ -34,6 +34,7 @@ type monitor struct {
 	Plan
 	children *reaper
 	root     int // the open overlay
+	engine   int // the listening socket, if Options.EngineSockets is set
 	image    jobapi.ImageConfig
 	template struct{ Process json.RawMessage } // of config.json
 	commands atomic.Int32                      // those of callers that are running

@@ -37,7 +37,7 @@ func (m *monitor) prepare() (result Prepared, err error) {
 		return err
 	}
 	for _, step := range []func() error{mountBundle, m.mountRoot, identify, m.tuneNetwork, p.addDevices, p.addSysfs, p.addNameFiles,
-		p.addShared, p.addMounts, p.addSecrets, protectCgroups} {
+		p.addShared, p.addMounts, p.addSecrets, p.addEngineSocket, protectCgroups} {
 		if err := step(); err != nil {
 			return result, err
 		}

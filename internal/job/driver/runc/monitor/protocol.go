@@ -80,6 +80,8 @@ type Prepared struct {
 type Request struct {
 	Exec *Command `cbor:"1,keyasint,omitempty"`
 	Kill string   `cbor:"2,keyasint,omitempty"` // ends the container, with this reason in its log
+
+	Engine bool `cbor:"173,keyasint,omitempty"` // the answer is a byte with a descriptor; see EngineListener
 }
 
 // Command is a further process in the container. The caller then sends Inputs, and gets Outputs until one has Ended.

@@ -43,6 +43,8 @@ func (m *monitor) serve(l net.Listener, first *process) {
 			case req.Kill != "":
 				fmt.Fprintln(os.Stderr, "unum: ending the container:", req.Kill)
 				m.children.signal(first.pid, unix.SIGKILL)
+			case req.Engine:
+				m.sendEngineSocket(conn)
 			case req.Exec == nil:
 				shim.Write(conn, m.verdict.Load())
 			default:
