@@ -2,30 +2,30 @@
 package imagecmd
 
 import (
-	"context"
 	"fmt"
 	"path/filepath"
 	"slices"
 
 	"github.com/spf13/cobra"
 
-	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/frontend"
-	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/job/imagebuild"
 	"github.com/unum-os/unum/internal/job/rootfs/image"
+	"github.com/unum-os/unum/internal/job/rootfs/userstore"
 )
 
 // Command returns unum image.
 func Command() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   frontend.ImageVerb,
-		Short: "Pull and manage container images",
-		Long: `Manage your images from container registries. Each is unpacked once into /unum, where all nodes
+		Short: "Pull, build and manage container images",
+		Long: `Manage your container images. Each is pulled, built or loaded once into /unum, where all nodes
 read it. The flag --image of run, submit and service pulls an image that you do not have yet.`,
 		Example: `  unum run --image debian:12 cat /etc/os-release
   unum image list`,
 	}
-	cmd.AddCommand(pullCommand(), listCommand(), removeCommand(), pruneCommand(), loginCommand(), logoutCommand(), locateCommand(), unpackCommand())
+	cmd.AddCommand(pullCommand(), buildCommand(), loadCommand(), listCommand(), removeCommand(), pruneCommand(), loginCommand(), logoutCommand(),
+		locateCommand(), unpackCommand(), buildStep(imagebuild.JobCommand, imagebuild.Job), buildStep(imagebuild.WorkerCommand, imagebuild.Worker))
 	return cmd
 }
 
@@ -45,7 +45,7 @@ func unpackCommand() *cobra.Command {
 		Hidden:  true,
 		Args:    cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			store, err := userStore(cmd.Context())
+			store, err := userstore.Dir(cmd.Context())
 			if err != nil {
 				return err
 			}
@@ -56,15 +56,4 @@ func unpackCommand() *cobra.Command {
 			return err
 		},
 	}
-}
-
-// userStore returns the directory of the caller's images.
-func userStore(ctx context.Context) (string, error) {
-	c, err := socket.Dial(ctx, socket.Path())
-	if err != nil {
-		return "", err
-	}
-	defer c.Close()
-	store, err := c.Call(ctx, jobapi.VerbImages, nil)
-	return string(store), err
 }

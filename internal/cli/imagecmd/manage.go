@@ -18,8 +18,9 @@ import (
 	"github.com/unum-os/unum/internal/base/units"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/job/imagebuild"
 	"github.com/unum-os/unum/internal/job/rootfs/image"
-	"github.com/unum-os/unum/internal/job/rootfs/registry"
+	"github.com/unum-os/unum/internal/job/rootfs/userstore"
 )
 
 const (
@@ -30,7 +31,7 @@ const (
 )
 
 func stored(ctx context.Context) ([]image.Pulled, error) {
-	store, err := userStore(ctx)
+	store, err := userstore.Dir(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -116,8 +117,8 @@ func matches(im *image.Pulled, name string) bool {
 	if hex := strings.TrimPrefix(name, "sha256:"); len(hex) >= shortDigest && strings.HasPrefix(im.Digest, "sha256:"+hex) {
 		return true
 	}
-	c, err := registry.New(name, registry.Options{})
-	return err == nil && (slices.Contains(im.Refs, c.Ref()) || strings.HasSuffix(name, "@"+im.Digest))
+	ref, err := userstore.Ref(name)
+	return err == nil && (slices.Contains(im.Refs, ref) || strings.HasSuffix(name, "@"+im.Digest))
 }
 
 func remove(cmd *cobra.Command, im *image.Pulled) error {
@@ -165,14 +166,14 @@ while a job, a schedule, a service or a service's previous version needs the ima
 }
 
 func pruneCommand() *cobra.Command {
-	var all bool
+	var all, cache bool
 	cmd := &cobra.Command{
 		Use:     "prune",
 		Short:   "Delete unused images that no tag names any more",
 		Example: "  unum image prune --all",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			store, err := userStore(cmd.Context())
+			store, err := userstore.Dir(cmd.Context())
 			if err != nil {
 				return err
 			}
@@ -185,9 +186,13 @@ func pruneCommand() *cobra.Command {
 					return err
 				}
 			}
+			if err == nil && cache {
+				err = imagebuild.DeleteCache(cmd.Context(), cmd.ErrOrStderr())
+			}
 			return errors.Join(err, image.Sweep(store))
 		},
 	}
 	cmd.Flags().BoolVarP(&all, "all", "a", false, "delete all unused images")
+	cmd.Flags().BoolVar(&cache, "build-cache", false, "also delete your cached layers of builds on this machine")
 	return cmd
 }

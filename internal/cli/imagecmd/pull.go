@@ -3,13 +3,12 @@ package imagecmd
 import (
 	"context"
 	"fmt"
+	"io"
 	"os"
 	"runtime"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/term"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/units"
@@ -18,75 +17,48 @@ import (
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/frontend"
-	"github.com/unum-os/unum/internal/job/rootfs/image"
 	"github.com/unum-os/unum/internal/job/rootfs/registry"
+	"github.com/unum-os/unum/internal/job/rootfs/userstore"
 )
 
-const (
-	// progressEvery is the least pause between two updates of a download's progress line.
-	progressEvery = 200 * time.Millisecond
-	// maxPassword bounds a password, in bytes. Some registries take a whole key file.
-	maxPassword = 64 << 10
-)
+// maxPassword bounds a password, in bytes. Some registries take a whole key file.
+const maxPassword = 64 << 10
+
+// openStore returns the caller's images for a platform.
+func openStore(ctx context.Context, platform string) (*userstore.Store, error) {
+	processor := strings.TrimPrefix(platform, "linux/")
+	if processor != "amd64" && processor != "arm64" {
+		return nil, errs.E(errs.Invalid, "", "", "--platform %q: want linux/amd64 or linux/arm64", platform)
+	}
+	dir, err := userstore.Dir(ctx)
+	return &userstore.Store{Dir: dir, Processor: processor}, err
+}
 
 // request is one pull.
 type request struct {
 	registry.Options
 	platform string
-	refresh  bool     // ask the registry even if the image is stored
-	complete bool     // add what an image of an earlier release lacks
-	progress *os.File // may be nil
+	refresh  bool      // ask the registry even if the image is stored
+	complete bool      // add what an image of an earlier release lacks
+	progress io.Writer // may be nil
 }
 
 func (r *request) run(ctx context.Context, ref string) (dir string, err error) {
-	processor := strings.TrimPrefix(r.platform, "linux/")
-	if processor != "amd64" && processor != "arm64" {
-		return "", errs.E(errs.Invalid, "", "", "--platform %q: want linux/amd64 or linux/arm64", r.platform)
+	if _, err := userstore.Ref(ref); err != nil {
+		return "", err
 	}
-	src, err := registry.New(ref, r.Options)
+	store, err := openStore(ctx, r.platform)
 	if err != nil {
 		return "", err
 	}
-	store, err := userStore(ctx)
-	if err != nil {
-		return "", err
+	store.Registry, store.Progress = r.Options, r.progress
+	if dir = store.Find(ref); dir == "" || r.refresh {
+		return store.Pull(ctx, ref)
 	}
-	if dir := image.Find(store, src.Ref(), processor); dir != "" && !r.refresh {
-		if r.complete && image.Outdated(dir) {
-			_ = image.Complete(ctx, src, dir, src.Ref(), processor) // it still runs as before, and the caller warns
-		}
-		return dir, nil
+	if r.complete {
+		_ = store.Complete(ctx, dir, ref) // it still runs as before, and the caller warns
 	}
-	if r.progress == nil {
-		return image.Pull(ctx, src, store, src.Ref(), processor, func(image.Progress) {})
-	}
-	const clearLine = "\r\x1b[K"
-	terminal := term.IsTerminal(int(r.progress.Fd()))
-	if terminal {
-		defer fmt.Fprint(r.progress, clearLine)
-	}
-	fmt.Fprintf(r.progress, "unum: pulling %s\n", src.Ref())
-	var shown time.Time
-	return image.Pull(ctx, src, store, src.Ref(), processor, func(p image.Progress) {
-		switch {
-		case terminal && (p.Unpacking || time.Since(shown) > progressEvery):
-			shown = time.Now()
-			fmt.Fprint(r.progress, clearLine, describe(p))
-		case p.Unpacking:
-			fmt.Fprintln(r.progress, describe(p))
-		}
-	})
-}
-
-func describe(p image.Progress) string {
-	if p.Layer == 0 {
-		return "waiting for other pulls of this image"
-	}
-	verb := "downloading"
-	if p.Unpacking {
-		verb = "unpacking"
-	}
-	return fmt.Sprintf("%s layer %d of %d; %s of %s received", verb, p.Layer, p.Layers, units.Bytes(uint64(p.Bytes)), units.Bytes(uint64(p.Total)))
+	return dir, nil
 }
 
 func registryFlags(cmd *cobra.Command, o *registry.Options) {

@@ -8,6 +8,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/checkpoint"
+	"github.com/unum-os/unum/internal/job/imagebuild/userns"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/proto"
 	"github.com/unum-os/unum/internal/job/ringbuf"
@@ -24,6 +25,8 @@ func (h *Home) Register(s *socket.Server) {
 	s.Handle(jobapi.VerbStep, h.serveStep)
 	s.Handle(jobapi.VerbGather, h.serveGather)
 	s.Handle(jobapi.VerbImages, h.serveImages)
+	s.Handle(userns.VerbCheck, h.buildHandler(false))
+	s.Handle(userns.VerbMap, h.buildHandler(true))
 }
 
 // RunFunc runs a command, like Home.Run.

@@ -31,6 +31,9 @@ type ImageConfig struct {
 	StopSignal  int               `cbor:"11,keyasint,omitempty"` // 0: SIGTERM
 	Healthcheck *ImageHealthcheck `cbor:"12,keyasint,omitempty"`
 	Shell       []string          `cbor:"13,keyasint,omitempty"` // for CMD-SHELL; empty: /bin/sh -c
+
+	Origin  string   `cbor:"20,keyasint,omitempty"` // "loaded" or "built"; "" for an image from a registry
+	OnBuild []string `cbor:"21,keyasint,omitempty"` // instructions for builds that start from the image
 }
 
 // ImageFormat is the version of a stored image. Version 1 has volumes, health checks, set-ID bits and capabilities.

@@ -14,12 +14,13 @@
 //	.lock-DIGEST         locked by the process that unpacks
 //	.work-DIGEST-RANDOM  that process's work directory
 //
-// An image from a registry is named by the digest of its manifest:
+// An image from a registry is named by the digest of its manifest, and a loaded or built one by that of its configuration:
 //
 //	sha256.DIGEST-PROCESSOR        its files
 //	sha256.DIGEST-PROCESSOR.config its jobapi.ImageConfig; commands that start a job hold a shared lock on it
 //	sha256.DIGEST-PROCESSOR.attrs  its list of package attrs
 //	.ref-HASH                      a symbolic link whose text is that directory's name, a space and a reference
+//	.built-FINGERPRINT             a symbolic link to the directory that a build of these inputs has produced
 //
 // A stamp is a hash of a file's device, inode, size, mtime and ctime, and of the kernel's boot ID,
 // because device numbers are valid for one boot only. Like make and git, it misses a write through a
@@ -44,7 +45,7 @@
 //
 // # Lock order
 //
-// A process waits for only one lock, and holds no other meanwhile.
+// A process waits for only one lock. Meanwhile it holds no other, except one with a random name, for which nobody waits.
 //
 // # Failures
 //

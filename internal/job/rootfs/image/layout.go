@@ -62,8 +62,9 @@ type layer struct {
 
 // saved is an image as docker save lists it.
 type saved struct {
-	Config string
-	Layers []string
+	Config   string
+	Layers   []string
+	RepoTags []string
 }
 
 // A manifest is an image's manifest, or an index if it has no Config. The media type need not say which.
@@ -72,10 +73,11 @@ type manifest struct {
 	Manifests []v1.Descriptor
 }
 
-// An image is what a root is made of: layers, the lowest first, and the environment of its programs.
+// An image is what a root is made of: layers, the lowest first, and a configuration.
 type image struct {
 	layers []layer
-	env    []string
+	conf   *configuration
+	id     digest.Digest // of the configuration
 }
 
 // A configuration is the part of v1.Image that is used, so that an odd date or history does not make an image unusable.
@@ -87,7 +89,7 @@ type configuration struct {
 		Volumes              map[string]struct{}
 		StopSignal           string
 		Healthcheck          *jobapi.ImageHealthcheck
-		Shell                []string
+		Shell, OnBuild       []string
 	}
 	RootFS v1.RootFS
 }
@@ -240,8 +242,8 @@ func (c *catalogue) decodeBlob(ctx context.Context, d v1.Descriptor, v any) erro
 
 // A choice collects the images of an archive, to find the one that runs here.
 type choice struct {
-	ours      map[string]func() (*image, error) // by their configuration's digest or name; only of the lowest variant
-	missing   error                             // the first blob that a suitable image lacks
+	ours      map[digest.Digest]func() (*image, error) // by their configuration's digest; only of the lowest variant
+	missing   error                                    // the first blob that a suitable image lacks
 	processor string
 	variant   string
 	others    map[string]bool
@@ -258,14 +260,14 @@ func (ch *choice) suits(p v1.Platform) bool {
 
 // offer adds an image. The lowest variant of a processor is the one that every node can run.
 // An index may list one image several times, with differently compressed layers: the first counts.
-func (ch *choice) offer(name, variant string, env []string, layers func() ([]layer, error)) {
+func (ch *choice) offer(id digest.Digest, variant string, conf *configuration, layers func() ([]layer, error)) {
 	if len(ch.ours) == 0 || variant < ch.variant {
-		ch.ours, ch.variant = map[string]func() (*image, error){}, variant
+		ch.ours, ch.variant = map[digest.Digest]func() (*image, error){}, variant
 	}
-	if variant == ch.variant && ch.ours[name] == nil {
-		ch.ours[name] = func() (*image, error) {
+	if variant == ch.variant && ch.ours[id] == nil {
+		ch.ours[id] = func() (*image, error) {
 			list, err := layers()
-			return &image{list, env}, err
+			return &image{list, conf, id}, err
 		}
 	}
 }
@@ -291,13 +293,18 @@ func (c *catalogue) choose(ctx context.Context, processor string) (_ *image, err
 		err = c.searchLayout(ctx, ch)
 	}
 	if len(ch.ours) == 0 && c.isSaved() { // some releases of docker write a layout that is of no use beside it
-		err = c.searchSaved(ctx, ch)
+		err = c.searchSaved(ctx, ch, c.saved)
 	}
 	if err != nil {
 		return nil, err
 	}
+	return ch.only()
+}
+
+// only returns the one image that the search has found.
+func (ch *choice) only() (*image, error) {
 	if len(ch.ours) > 1 {
-		return nil, refuse(errs.Invalid, "the archive holds %d images for linux/%s", len(ch.ours), processor).WithRemedy("an archive that holds only one of them")
+		return nil, refuse(errs.Invalid, "the archive holds %d images for linux/%s", len(ch.ours), ch.processor).WithRemedy("an archive that holds only one of them")
 	}
 	for _, read := range ch.ours {
 		return read()
@@ -312,15 +319,22 @@ func (c *catalogue) choose(ctx context.Context, processor string) (_ *image, err
 }
 
 func (c *catalogue) searchLayout(ctx context.Context, ch *choice) error {
-	f, err := c.file(v1.ImageIndexFile)
+	list, err := c.topIndex()
 	if err != nil {
 		return err
 	}
-	var index v1.Index
-	if err := decode(f, v1.ImageIndexFile, &index); err != nil {
-		return err
+	return c.searchIndex(ctx, ch, list)
+}
+
+// topIndex returns what an OCI layout lists.
+func (c *catalogue) topIndex() ([]v1.Descriptor, error) {
+	f, err := c.file(v1.ImageIndexFile)
+	if err != nil {
+		return nil, err
 	}
-	return c.searchIndex(ctx, ch, index.Manifests)
+	var index v1.Index
+	err = decode(f, v1.ImageIndexFile, &index)
+	return index.Manifests, err
 }
 
 func (c *catalogue) searchIndex(ctx context.Context, ch *choice, list []v1.Descriptor) error {
@@ -360,7 +374,7 @@ func (c *catalogue) searchIndex(ctx context.Context, ch *choice, list []v1.Descr
 			return refuse(errs.Corrupt, "the image has %d layers but %d layer digests", len(m.Layers), n)
 		}
 		if ch.suits(conf.Platform) && !c.lacks(ch, m.Layers...) {
-			ch.offer(m.Config.Digest.String(), cmp.Or(platform.Variant, conf.Variant), conf.Config.Env, func() ([]layer, error) { return c.blobLayers(ctx, m.Layers) })
+			ch.offer(m.Config.Digest, cmp.Or(platform.Variant, conf.Variant), &conf, func() ([]layer, error) { return c.blobLayers(ctx, m.Layers) })
 		}
 	}
 	return nil
@@ -390,11 +404,11 @@ func (c *catalogue) blobLayers(ctx context.Context, list []v1.Descriptor) (layer
 }
 
 // searchSaved reads the form that docker save had before it took OCI's, and podman has.
-func (c *catalogue) searchSaved(ctx context.Context, ch *choice) error {
-	if len(c.saved) > maxManifests {
+func (c *catalogue) searchSaved(ctx context.Context, ch *choice, list []saved) error {
+	if len(list) > maxManifests {
 		return refuse(errs.TooLarge, "the archive has more than %d manifests", maxManifests)
 	}
-	for _, s := range c.saved {
+	for _, s := range list {
 		f, err := c.file(s.Config)
 		if err != nil {
 			return err
@@ -417,7 +431,11 @@ func (c *catalogue) searchSaved(ctx context.Context, ch *choice) error {
 			return refuse(errs.Corrupt, "the image has %d layers but %d layer digests", len(s.Layers), len(conf.RootFS.DiffIDs))
 		}
 		if ch.suits(conf.Platform) {
-			ch.offer(s.Config, conf.Variant, conf.Config.Env, func() ([]layer, error) { return c.savedLayers(ctx, s.Layers, conf.RootFS.DiffIDs) })
+			id, err := digest.FromReader(reading(ctx, f))
+			if err != nil {
+				return err
+			}
+			ch.offer(id, conf.Variant, &conf, func() ([]layer, error) { return c.savedLayers(ctx, s.Layers, conf.RootFS.DiffIDs) })
 		}
 	}
 	return nil
@@ -431,15 +449,20 @@ func (c *catalogue) savedLayers(ctx context.Context, names []string, digests []d
 			return nil, err
 		}
 		l := layer{fmt.Sprint("layer ", i+1), f}
-		s, err := decompressed(ctx, f)
-		if err == nil {
-			err = verify(s, name, digests[i])
-			s.close()
-		}
-		if err != nil {
-			return nil, errs.Wrap(err, "", l.name)
+		if err := l.verifyTar(ctx, name, digests[i]); err != nil {
+			return nil, err
 		}
 		layers = append(layers, l)
 	}
 	return layers, nil
+}
+
+// verifyTar checks the digest of what a layer decompresses to.
+func (l layer) verifyTar(ctx context.Context, name string, want digest.Digest) error {
+	s, err := decompressed(ctx, l.content)
+	if err == nil {
+		err = verify(s, name, want)
+		s.close()
+	}
+	return errs.Wrap(err, "", l.name)
 }

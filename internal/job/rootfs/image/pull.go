@@ -65,7 +65,6 @@ type pull struct {
 	processor string
 	report    func(Progress)
 	progress  Progress
-	entries   []fileattrs.Entry
 }
 
 func (p *pull) run(ctx context.Context, store, ref string) (string, error) {
@@ -90,7 +89,11 @@ func (p *pull) run(ctx context.Context, store, ref string) (string, error) {
 	}
 	defer removeAll(work)
 	if !isPulled(dir) || Outdated(dir) {
-		if err := p.install(ctx, m, work, dir, lock); err != nil {
+		u, err := p.unpack(ctx, m, work)
+		if err == nil {
+			err = u.publish(dir, lock)
+		}
+		if err != nil {
 			return "", err
 		}
 	}
@@ -100,17 +103,23 @@ func (p *pull) run(ctx context.Context, store, ref string) (string, error) {
 	return dir, syncDir(store)
 }
 
-// install unpacks an image in work and publishes it as dir. If that exists, jobs may use it, so it only gains attributes.
-func (p *pull) install(ctx context.Context, m *manifest, work, dir string, lock *os.File) error {
-	root := filepath.Join(work, "root")
-	config, err := p.unpack(ctx, m, root)
-	if err := cmp.Or(err, closeStore(filepath.Dir(dir))); err != nil {
+// staged is a complete image in a work directory.
+type staged struct {
+	work    string // its directory "root" has the files
+	config  []byte // an encoded jobapi.ImageConfig
+	entries []fileattrs.Entry
+}
+
+// publish moves the image to dir. If that exists, jobs may use it, so it only gains attributes.
+func (u *staged) publish(dir string, lock *os.File) error {
+	work, root := u.work, filepath.Join(u.work, "root")
+	if err := closeStore(filepath.Dir(dir)); err != nil {
 		return err
 	}
 	if isDir(dir) {
 		root = dir
 	}
-	list, err := keepAttributes(root, p.entries)
+	list, err := keepAttributes(root, u.entries)
 	if err == nil {
 		err = errors.Join(unix.Syncfs(int(lock.Fd())), syncDir(root), lock.Sync()) // as in add
 	}
@@ -118,7 +127,7 @@ func (p *pull) install(ctx context.Context, m *manifest, work, dir string, lock 
 		err = replaceFile(list, filepath.Join(work, "attrs"), dir+fileattrs.Suffix)
 	}
 	if err == nil {
-		err = replaceFile(config, filepath.Join(work, "config"), dir+jobapi.ImageConfigSuffix)
+		err = replaceFile(u.config, filepath.Join(work, "config"), dir+jobapi.ImageConfigSuffix)
 	}
 	if err == nil && !isDir(dir) {
 		err = os.Rename(root, dir)
@@ -192,13 +201,13 @@ func (p *pull) configuration(ctx context.Context, m *manifest) (c configuration,
 	return c, cmp.Or(countLayers(len(m.Layers)), checkEnv(c.Config.Env))
 }
 
-// unpack creates the directory root, and returns the encoded jobapi.ImageConfig.
-func (p *pull) unpack(ctx context.Context, m *manifest, root string) ([]byte, error) {
+// unpack downloads an image into a work directory.
+func (p *pull) unpack(ctx context.Context, m *manifest, work string) (*staged, error) {
 	conf, err := p.configuration(ctx, m)
 	if err != nil {
 		return nil, err
 	}
-	t, err := newTree(ctx, root)
+	t, err := newTree(ctx, filepath.Join(work, "root"))
 	if err != nil {
 		return nil, err
 	}
@@ -213,6 +222,11 @@ func (p *pull) unpack(ctx context.Context, m *manifest, root string) ([]byte, er
 			return nil, errs.Wrap(err, "", fmt.Sprint("layer ", p.progress.Layer))
 		}
 	}
+	return t.finishImage(work, &conf, "")
+}
+
+// finishImage completes the tree in a work directory, once it has all layers.
+func (t *tree) finishImage(work string, conf *configuration, origin string) (_ *staged, err error) {
 	c := &conf.Config
 	volumes := slices.Sorted(maps.Keys(c.Volumes))
 	for _, dir := range append(volumes, c.WorkingDir, "etc") {
@@ -221,7 +235,7 @@ func (p *pull) unpack(ctx context.Context, m *manifest, root string) ([]byte, er
 		}
 	}
 	out := jobapi.ImageConfig{Entrypoint: c.Entrypoint, Cmd: c.Cmd, Env: c.Env, WorkingDir: c.WorkingDir, Size: t.bytes, Volumes: volumes,
-		Format: jobapi.ImageFormat, UserName: c.User, Healthcheck: c.Healthcheck, Shell: c.Shell}
+		Format: jobapi.ImageFormat, UserName: c.User, Healthcheck: c.Healthcheck, Shell: c.Shell, OnBuild: c.OnBuild, Origin: origin}
 	if out.StopSignal, err = stopSignal(c.StopSignal); err != nil {
 		return nil, err
 	}
@@ -236,13 +250,12 @@ func (p *pull) unpack(ctx context.Context, m *manifest, root string) ([]byte, er
 		return nil, err
 	}
 	err = t.finish()
-	p.entries = t.root.listed(nil)
-	return b, err
+	return &staged{work, b, t.root.listed(nil)}, err
 }
 
 // lay downloads a layer to this machine's disk, because it must be verified before it is decoded.
 func (p *pull) lay(ctx context.Context, t *tree, d v1.Descriptor) error {
-	f, err := os.CreateTemp(cmp.Or(os.Getenv("TMPDIR"), "/var/tmp"), "unum-layer-")
+	f, err := os.CreateTemp(TempDir(), "unum-layer-")
 	if err != nil {
 		return err
 	}

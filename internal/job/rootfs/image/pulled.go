@@ -21,7 +21,7 @@ import (
 
 const refPrefix = ".ref-"
 
-// Pulled is a stored image from a registry.
+// Pulled is a stored image that has been pulled, loaded or built.
 type Pulled struct {
 	Digest    string    `json:"digest"`
 	Processor string    `json:"processor"`
@@ -29,6 +29,7 @@ type Pulled struct {
 	Dir       string    `json:"directory"`
 	Size      int64     `json:"size_bytes"`
 	Time      time.Time `json:"pulled"`
+	Origin    string    `json:"origin,omitempty"` // Loaded or Built; "" for an image from a registry
 
 	format int
 }
@@ -110,7 +111,7 @@ func (im *Pulled) describe() error {
 		return err
 	}
 	c, err := jobapi.ReadImageConfig(f)
-	im.Size, im.Time, im.format = c.Size, st.ModTime(), c.Format
+	im.Size, im.Time, im.format, im.Origin = c.Size, st.ModTime(), c.Format, c.Origin
 	return err
 }
 

@@ -144,7 +144,7 @@ func add(ctx context.Context, content *io.SectionReader, store, digest, processo
 	name := digest
 	if im != nil {
 		name += "-" + processor
-		if err := keepEnv(im.env, filepath.Join(work, "env"), filepath.Join(store, name+envSuffix)); err != nil {
+		if err := keepEnv(im.conf.Config.Env, filepath.Join(work, "env"), filepath.Join(store, name+envSuffix)); err != nil {
 			return "", err
 		}
 	}
@@ -293,6 +293,10 @@ func Sweep(store string) error {
 		switch name := e.Name(); {
 		case strings.HasPrefix(name, seenPrefix):
 			if info, err := e.Info(); err == nil && time.Since(info.ModTime()) > seenFor {
+				os.Remove(filepath.Join(store, name))
+			}
+		case strings.HasPrefix(name, builtPrefix):
+			if _, err := os.Stat(filepath.Join(store, name)); errors.Is(err, fs.ErrNotExist) { // its image has been removed
 				os.Remove(filepath.Join(store, name))
 			}
 		case strings.HasPrefix(name, lockPrefix), strings.HasPrefix(name, workPrefix):

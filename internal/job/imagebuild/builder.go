@@ -1,0 +1,196 @@
+package imagebuild
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/job/rootfs/image"
+	"github.com/unum-os/unum/internal/job/rootfs/userstore"
+)
+
+// Spec describes a build, with Docker's meanings.
+type Spec struct {
+	Context    string // an absolute path
+	Dockerfile string // an absolute path; "": Inline
+	Inline     string
+	Target     string
+	Args       map[string]string
+	Labels     map[string]string
+	NoNetwork  bool // for RUN
+	NoCache    bool // if a build is needed, it uses no cached layers
+
+	Bases userstore.Freshness
+}
+
+// Builder builds images for the calling user.
+type Builder struct {
+	Store  *userstore.Store
+	Output io.Writer // for buildah's messages
+	Force  bool      // run buildah even if no input has changed
+
+	built map[string]string                                        // directories, by reference
+	run   func(context.Context, *order, io.Writer) (string, error) // nil: runAsJob
+}
+
+// Check reads what a build starts from, without building or pulling.
+func (s *Spec) Check() error {
+	_, _, err := s.read()
+	return err
+}
+
+// read returns the Dockerfile, and the order as far as the specification decides it.
+func (s *Spec) read() (*dockerfile, *order, error) {
+	dir, err := filepath.EvalSymlinks(s.Context)
+	if err != nil {
+		return nil, nil, errs.Wrap(err, "read the build context", "")
+	} else if st, err := os.Stat(dir); err != nil || !st.IsDir() {
+		return nil, nil, errs.E(errs.Invalid, "", "", "the build context %s is not a directory", s.Context)
+	}
+	o := &order{Context: dir, Args: s.Args, Labels: s.Labels, NoNetwork: s.NoNetwork, NoCache: s.NoCache}
+	text, ignoreFiles := s.Inline, []string{filepath.Join(dir, ".dockerignore")}
+	if s.Dockerfile != "" {
+		if text, err = readText(s.Dockerfile); err != nil {
+			return nil, nil, errs.Wrap(err, "read the Dockerfile", "")
+		}
+		ignoreFiles = []string{s.Dockerfile + ".dockerignore", ignoreFiles[0]}
+	}
+	if o.Ignore, err = ignorePatterns(ignoreFiles...); err != nil {
+		return nil, nil, err
+	}
+	d, err := parseDockerfile(text, s.Target, runtime.GOARCH, s.Args)
+	return d, o, err
+}
+
+// Build returns the directory of the image for a specification. Unless b.Force is set, it starts no job if the store has
+// the result of the same inputs. Until Publish, only b's later builds know the image by its name.
+func (b *Builder) Build(ctx context.Context, s *Spec, name string) (string, error) {
+	ref, err := userstore.Ref(name)
+	if err != nil {
+		return "", err
+	}
+	dir, err := b.build(ctx, s, name)
+	if err != nil {
+		return "", errs.Wrap(err, "build", name)
+	}
+	if b.built == nil {
+		b.built = map[string]string{}
+	}
+	b.built[ref] = dir
+	return dir, nil
+}
+
+// Has reports whether b has built an image of that name.
+func (b *Builder) Has(name string) bool { return b.find(name) != "" }
+
+func (b *Builder) find(name string) string {
+	ref, _ := userstore.Ref(name) // nothing is built under an invalid name
+	return b.built[ref]
+}
+
+// Publish gives the built images their names in the store.
+func (b *Builder) Publish(ctx context.Context) error {
+	for ref, dir := range b.built {
+		if err := b.Store.Tag(ctx, dir, ref); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (b *Builder) build(ctx context.Context, s *Spec, name string) (string, error) {
+	if b.Store.Processor != runtime.GOARCH {
+		return "", errs.E(errs.NotSupported, "", "", "this machine builds only for linux/%s", runtime.GOARCH).WithRemedy("the same command on a node with a %s processor", b.Store.Processor)
+	}
+	d, o, err := s.read()
+	if err != nil {
+		return "", err
+	}
+	_, needed := d.rewrite(func(image string) string { return image }, "")
+	bases, err := b.getBases(ctx, s, &needed)
+	if err != nil {
+		return "", err
+	}
+	for _, name := range needed.images {
+		o.Bases = append(o.Bases, bases[name])
+	}
+	rewrite := func(inputs string) []byte {
+		text, _ := d.rewrite(func(image string) string { return baseName(bases[image]) }, inputs)
+		return []byte(text)
+	}
+	o.Store, o.Dockerfile = b.Store.Dir, rewrite("")
+	inputs, err := o.fingerprint(ctx, needed.sources)
+	if err != nil {
+		return "", err
+	}
+	if dir := image.FindBuild(o.Store, inputs); dir != "" && !b.Force {
+		return dir, nil
+	}
+	fmt.Fprintf(b.Output, "unum: building %s\n", name)
+	final, run := *o, b.run
+	if final.Dockerfile = rewrite(inputs); run == nil {
+		run = runAsJob
+	}
+	dir, err := run(ctx, &final, b.Output)
+	if err != nil {
+		return "", err
+	}
+	if after, err := o.fingerprint(ctx, needed.sources); err != nil || after != inputs {
+		return dir, err
+	}
+	return dir, image.RecordBuild(ctx, dir, inputs)
+}
+
+// getBases returns the directories of the images that a build needs, by name.
+func (b *Builder) getBases(ctx context.Context, s *Spec, n *needs) (map[string]string, error) {
+	dirs := map[string]string{}
+	for _, name := range n.images {
+		dir, err := b.find(name), error(nil)
+		if dir == "" {
+			dir, err = b.Store.Get(ctx, name, s.Bases)
+		}
+		if err == nil {
+			err = b.Store.Complete(ctx, dir, name)
+		}
+		c, unreadable := image.Config(dir)
+		if err = cmp.Or(err, unreadable); err != nil {
+			return nil, errs.Wrap(err, "get the base image", fmt.Sprintf("%.200q", withoutCredentials(name)))
+		}
+		if dirs[name] = dir; len(c.OnBuild) > 0 { // its instructions may copy anything
+			n.sources = append(n.sources, ".")
+		}
+	}
+	return dirs, nil
+}
+
+// withoutCredentials cuts a name that may be USER:PASSWORD@HOST.
+func withoutCredentials(name string) string {
+	if _, err := userstore.Ref(name); err != nil {
+		return name[strings.LastIndex(name, "@")+1:]
+	}
+	return name
+}
+
+// baseName returns buildah's name for a stored image.
+func baseName(dir string) string {
+	return "localhost/base:" + strings.TrimPrefix(jobstate.ImageDigest(dir), "sha256:")
+}
+
+// fingerprint hashes all that decides the result of an order. The path of the context does not.
+func (o order) fingerprint(ctx context.Context, sources []string) (string, error) {
+	files, err := hashContext(ctx, o.Context, sources, o.Ignore)
+	if err != nil {
+		return "", err
+	}
+	text, err := json.Marshal([]any{runtime.GOARCH, o.Dockerfile, o.Args, o.Labels, o.NoNetwork, files})
+	return fmt.Sprintf("%x", sha256.Sum256(text)), err
+}

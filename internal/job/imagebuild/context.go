@@ -1,0 +1,134 @@
+package imagebuild
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+
+	"github.com/moby/patternmatcher"
+	"github.com/moby/patternmatcher/ignorefile"
+
+	"github.com/unum-os/unum/internal/base/errs"
+)
+
+const (
+	// maxText bounds a Dockerfile and a .dockerignore, in bytes.
+	maxText = 1 << 20
+	// maxHashed is the size, in bytes, above which a file counts by its times instead of its content.
+	maxHashed = 16 << 20
+)
+
+// readText reads a small regular file.
+func readText(name string) (string, error) {
+	f, err := os.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0) // a pipe must not make it wait
+	if err != nil {
+		return "", err
+	}
+	defer f.Close()
+	if st, err := f.Stat(); err != nil || !st.Mode().IsRegular() || st.Size() > maxText {
+		return "", errs.E(errs.Invalid, "", name, "want a regular file of at most %d MiB", maxText>>20)
+	}
+	b, err := io.ReadAll(io.LimitReader(f, maxText))
+	return string(b), err
+}
+
+// ignorePatterns reads the first of the files that exists.
+func ignorePatterns(names ...string) ([]string, error) {
+	for _, name := range names {
+		if text, err := readText(name); err == nil {
+			return ignorefile.ReadAll(strings.NewReader(text))
+		} else if !errors.Is(err, fs.ErrNotExist) {
+			return nil, err
+		}
+	}
+	return nil, nil
+}
+
+// matchSources returns the paths in a context that the patterns can reach. In doubt, that is the whole context.
+func matchSources(dir string, patterns []string) (paths []string) {
+	whole := []string{"."}
+	for _, pattern := range patterns {
+		pattern = strings.TrimPrefix(path.Clean("/"+pattern), "/")
+		if strings.ContainsAny(pattern, `$"'\`) || strings.ContainsAny(path.Dir(pattern), "*?[") {
+			return whole
+		}
+		found, _ := fs.Glob(os.DirFS(dir), pattern) // buildah reports a bad pattern
+		for _, name := range found {
+			if real, _ := filepath.EvalSymlinks(filepath.Join(dir, name)); real != filepath.Join(dir, name) {
+				return whole
+			}
+		}
+		if paths = append(paths, found...); len(found) == 0 || pattern == "" {
+			return whole
+		}
+	}
+	return slices.Compact(slices.Sorted(slices.Values(paths)))
+}
+
+// hashContext describes the files that a build can read in a context, whose path has no symbolic links.
+func hashContext(ctx context.Context, dir string, sources, ignore []string) ([]byte, error) {
+	matcher, err := patternmatcher.New(ignore)
+	if err != nil {
+		return nil, errs.E(errs.Invalid, "", ".dockerignore", "%w", err)
+	}
+	sum := sha256.New()
+	visit := func(name string, e fs.DirEntry, unreadable error) error {
+		rel, _ := filepath.Rel(dir, name) // it lies in dir
+		ignored, err := matcher.MatchesOrParentMatches(rel)
+		switch ignored = ignored && rel != "."; {
+		case err != nil, ctx.Err() != nil:
+			return errors.Join(err, ctx.Err())
+		case ignored && unreadable == nil && e.IsDir() && !matcher.Exclusions():
+			return fs.SkipDir
+		case ignored:
+		case unreadable != nil || hashFile(sum, name, rel, e) != nil:
+			// buildah can read the files of the user's containers too, so only a build can tell.
+			io.WriteString(sum, rand.Text())
+		}
+		return nil
+	}
+	for _, source := range matchSources(dir, sources) {
+		if err := filepath.WalkDir(filepath.Join(dir, source), visit); err != nil {
+			return nil, err
+		}
+	}
+	return sum.Sum(nil), nil
+}
+
+// hashFile describes one file without following it, if it is a symbolic link.
+func hashFile(w io.Writer, name, rel string, e fs.DirEntry) error {
+	info, err := e.Info()
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(w, "%q %v\n", rel, info.Mode())
+	switch {
+	case e.Type() == fs.ModeSymlink:
+		target, err := os.Readlink(name)
+		fmt.Fprintf(w, "%q\n", target)
+		return err
+	case !e.Type().IsRegular():
+		return nil
+	case info.Size() > maxHashed:
+		fmt.Fprintln(w, info.Size(), info.ModTime().UnixNano(), info.Sys().(*syscall.Stat_t).Ctim)
+		return nil
+	}
+	f, err := os.OpenFile(name, os.O_RDONLY|syscall.O_NOFOLLOW|syscall.O_NONBLOCK, 0)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	fmt.Fprintln(w, info.Size())
+	_, err = io.Copy(w, io.LimitReader(f, maxHashed+1))
+	return err
+}
