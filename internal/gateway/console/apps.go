@@ -13,25 +13,6 @@ import (
 // where no volume can have this name.
 const appsDir = ".apps"
 
-type application struct {
-	app.JSON
-	Mine bool `json:"mine"`
-}
-
-func listApps(r *request) (any, error) {
-	resp, err := r.client.Services.List(r.ctx, &api.ListServicesRequest{})
-	list := []application{}
-	for _, a := range app.List(resp.GetServices()) {
-		j := a.JSON()
-		for key, s := range j.Services {
-			s.Env = nil // no page shows it
-			j.Services[key] = s
-		}
-		list = append(list, application{j, a.UID == r.cred.UID})
-	}
-	return list, err
-}
-
 // appSource says where an application's files are, and how to apply them.
 type appSource struct {
 	files [2]filePath // the first Compose file, and the last file of variables

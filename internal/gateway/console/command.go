@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	// maxCommands bounds the commands that one session runs at a time.
+	// maxCommands bounds the commands and the changes of applications that one session runs at a time.
 	maxCommands = 4
 	// maxReport bounds the output that is kept of a command, in bytes.
 	maxReport = 64 << 10
@@ -32,11 +32,13 @@ const (
 // errCommand says that a command has failed, and that its output has the reason.
 var errCommand = errs.E(errs.Invalid, "", "", "the command has failed")
 
+var errTooManyCommands = errs.E(errs.Busy, "", "", "%d of your changes are still in progress", maxCommands)
+
 // command runs a subcommand of unum as the session's user. It inherits no variable or file from the daemon.
 func (r *request) command(ctx context.Context, input string, output io.Writer, args ...string) error {
 	defer r.commands.Add(-1)
 	if r.commands.Add(1) > maxCommands {
-		return errs.E(errs.Busy, "", "", "%d of your changes are still in progress", maxCommands)
+		return errTooManyCommands
 	}
 	stdin, err := memoryFile(input)
 	if err != nil {

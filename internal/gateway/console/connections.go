@@ -43,7 +43,7 @@ func (cs *connections) track(c net.Conn, state http.ConnState) {
 	switch state {
 	case http.StateNew:
 		cs.addLocked(c, owner{addr: c.RemoteAddr().(*net.TCPAddr).AddrPort().Addr()})
-	case http.StateClosed:
+	case http.StateClosed, http.StateHijacked: // WebSockets have their own bounds
 		cs.removeLocked(c)
 	}
 }

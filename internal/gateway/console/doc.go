@@ -11,6 +11,7 @@
 //   - The console grants no rights of its own. The pages hide buttons only as a courtesy.
 //   - Tokens appear in no log, and the server keeps only their hashes. There are no cookies.
 //   - A request with a foreign Host or Origin is refused before its token is examined.
+//   - A WebSocket, for a terminal or a screen, must also have an Origin. It counts as a request of its session.
 //   - An anonymous connection never displaces one that a session has used.
 //   - No change follows a symbolic link.
 //   - A user's file leaves the server only as an attachment or as a JSON string. File names travel percent-encoded,
@@ -22,6 +23,6 @@
 //
 // # Failure
 //
-// Sessions live in memory and end with the daemon. The end of a session interrupts its requests. An interrupted
-// upload or restore changes nothing.
+// Sessions live in memory and end with the daemon. The end of a session interrupts its requests, and hangs up its
+// terminals. An interrupted upload or restore changes nothing.
 package console

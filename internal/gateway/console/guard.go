@@ -16,6 +16,15 @@ import (
 const contentPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
 
+// pagePolicies has the exceptions that the libraries need. Each library has a document of its own, so that no other
+// page shares its exception.
+var pagePolicies = map[string]string{
+	// xterm.js generates style sheets and style attributes.
+	"/terminal.html": strings.Replace(contentPolicy, "style-src 'self'", "style-src 'self' 'unsafe-inline'", 1),
+	// noVNC decodes JPEG rectangles and sets the pointer's shape through data URLs.
+	"/screen.html": strings.Replace(contentPolicy, "img-src 'self'", "img-src 'self' data:", 1),
+}
+
 // connKey finds a request's net.Conn in its context.
 type connKey struct{}
 

@@ -33,6 +33,7 @@ func TestForeignRequestsAreRefused(t *testing.T) {
 		{"GET /app.js", "", []string{"Sec-Fetch-Site", "cross-site", "Sec-Fetch-Dest", "script"}, 403},
 		{"GET /", "", []string{"Sec-Fetch-Site", "cross-site", "Sec-Fetch-Dest", "iframe"}, 403},
 		{"GET /", "", []string{"Sec-Fetch-Site", "cross-site", "Sec-Fetch-Dest", "document"}, 200},
+		{"GET /terminal.html?name=web", "", []string{"Sec-Fetch-Site", "cross-site", "Sec-Fetch-Dest", "document"}, 403},
 		{"GET /api/logout", "", nil, 404},
 		{"GET /pages", "", nil, 404},
 		{"GET /api/session", "", nil, 200}, // none of the above has ended it
@@ -48,6 +49,17 @@ func TestForeignRequestsAreRefused(t *testing.T) {
 		}
 		if h := resp.Header; h.Get("Content-Security-Policy") != contentPolicy || h.Get("Set-Cookie") != "" || h.Get("Access-Control-Allow-Origin") != "" {
 			t.Errorf("%v: header %v", c, h)
+		}
+	}
+}
+
+func TestOnlyTwoPagesRelaxThePolicy(t *testing.T) {
+	v := newRig(t).visitor(1000)
+	for page, added := range map[string]string{"/": "", "/terminal.js": "", "/terminal.html": " 'unsafe-inline'", "/screen.html": " data:"} {
+		resp, _ := v.do(v.request("GET "+page, nil))
+		policy := resp.Header.Get("Content-Security-Policy")
+		if rest := strings.Replace(policy, added, "", 1); rest != contentPolicy || !strings.Contains(policy, added) || !strings.Contains(policy, "script-src 'self';") {
+			t.Errorf("%s: %s", page, policy)
 		}
 	}
 }

@@ -53,6 +53,7 @@ type daemon struct {
 	jobs    jobsService
 	queue   queueService
 	volumes volumesService
+	exec    execService
 }
 
 type jobsService struct {
@@ -95,6 +96,7 @@ func newRig(t *testing.T, adjust ...func(*Config)) *rig {
 	api.RegisterJobsServer(calls, &r.daemon.jobs)
 	api.RegisterQueueServer(calls, &r.daemon.queue)
 	api.RegisterVolumesServer(calls, &r.daemon.volumes)
+	api.RegisterServicesServer(calls, &r.daemon.exec)
 	control.HandleHTTP2(calls.Serve)
 	cfg := Config{Addr: "127.0.0.1:0", Mount: "/unum", Hostname: ids.Node.String, Users: r, Clock: &r.clock, Log: log,
 		Connect: func(c socket.Cred) (*api.Client, error) {

@@ -41,6 +41,8 @@ func (s *Server) newRoutes() *http.ServeMux {
 		s.logout(bearer(r))
 		writeJSON(w, http.StatusOK, struct{}{})
 	})
+	mux.HandleFunc("GET /api/services/{name}/terminal", s.onWebSocket(serveTerminal))
+	mux.HandleFunc("GET /api/vms/{name}/screen", s.onWebSocket(serveScreen))
 	for _, route := range []struct {
 		pattern string
 		limit   time.Duration
@@ -68,10 +70,16 @@ func (s *Server) newRoutes() *http.ServeMux {
 		{"GET /api/usage", queryLimit, getUsage},
 
 		{"GET /api/apps", queryLimit, listApps},
+		{"GET /api/apps/{name}", queryLimit, getApp},
+		{"POST /api/apps/{name}/stop", untilDone, changeApp(stopApp)},
+		{"POST /api/apps/{name}/start", untilDone, changeApp(startApp)},
+		{"POST /api/apps/{name}/restart", untilDone, changeApp(restartApp)},
+		{"POST /api/apps/{name}/remove", untilDone, changeApp(removeApp)},
 		{"GET /api/apps/{name}/files", queryLimit, onApp(getAppFiles)},
 		{"POST /api/apps/{name}/files", changeLimit, onApp(saveAppFiles)},
 		{"POST /api/apps/{name}/check", untilDone, onApp(checkAppFiles)},
 		{"POST /api/apps/{name}/apply", untilDone, applyApp},
+		{"GET /api/logs", untilDone, followLogs},
 		{"GET /api/services", queryLimit, listServices},
 		{"GET /api/services/{name}", queryLimit, listServices},
 		{"POST /api/services/{name}/scale", changeLimit, scaleService},
@@ -118,6 +126,7 @@ func bearer(r *http.Request) string {
 // assetTypes does not depend on the machine's table of types, as package mime does.
 var assetTypes = map[string]string{
 	".html": "text/html; charset=utf-8", ".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf-8", ".svg": "image/svg+xml",
+	".txt": "text/plain; charset=utf-8",
 }
 
 func serveAsset(w http.ResponseWriter, r *http.Request) {
@@ -129,6 +138,9 @@ func serveAsset(w http.ResponseWriter, r *http.Request) {
 	if err != nil {
 		writeError(w, http.StatusNotFound, errs.E(errs.NotFound, "", "", "the console has no such page"))
 		return
+	}
+	if policy, ok := pagePolicies[name]; ok {
+		w.Header().Set("Content-Security-Policy", policy)
 	}
 	w.Header().Set("Content-Type", assetTypes[path.Ext(name)])
 	w.Write(b)

@@ -86,6 +86,8 @@ type Server struct {
 	listener *listener     // nil while nothing listens
 	needed   clock.Instant // when a link or session last existed
 	stopped  bool
+
+	webSockets map[uint32]int // the number of open ones, by UID
 }
 
 type listener struct {
@@ -97,7 +99,7 @@ type listener struct {
 
 // New returns a Server that does not listen yet.
 func New(cfg Config) *Server {
-	s := &Server{cfg: cfg, links: map[tokenHash]link{}, sessions: map[tokenHash]*session{}}
+	s := &Server{cfg: cfg, links: map[tokenHash]link{}, sessions: map[tokenHash]*session{}, webSockets: map[uint32]int{}}
 	s.routes = s.newRoutes()
 	return s
 }

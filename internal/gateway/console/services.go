@@ -15,10 +15,14 @@ func (r *request) name() string { return api.Text(r.http.PathValue("name")) }
 // manages reports whether the pages should offer actions on something that has this local owner. The daemon decides.
 func (r *request) manages(owner uint32) bool { return r.account.Admin || owner == r.cred.UID }
 
+// attaches likewise reports whether the pages should offer a terminal or a screen, which other administrators lack.
+func (r *request) attaches(owner uint32) bool { return r.account.Root || owner == r.cred.UID }
+
 type service struct {
 	view.ServiceJSON
 	CommandLine string `json:"command_line"`
 	Managed     bool   `json:"managed"`
+	Attachable  bool   `json:"attachable"`
 }
 
 // listServices returns all services, or the named one with the output of its last failure.
@@ -26,7 +30,7 @@ func listServices(r *request) (any, error) {
 	resp, err := r.client.Services.List(r.ctx, &api.ListServicesRequest{Name: r.name(), Output: r.name() != ""})
 	list := []service{}
 	for _, p := range resp.GetServices() {
-		s := service{view.ToServiceJSON(p), view.Command(p.Spec.GetCommand()), r.manages(p.Uid)}
+		s := service{view.ToServiceJSON(p), view.Command(p.Spec.GetCommand()), r.manages(p.Uid), r.attaches(p.Uid)}
 		s.Env = nil // no page shows it
 		list = append(list, s)
 	}

@@ -40,7 +40,7 @@ interface JobPage { jobs: Job[]; total: number; offset: number; page_size: numbe
 interface QueueNode { host: string; status: string; capacity: Amount; allocated: Amount }
 interface Candidate { node: string; total: number; refused?: string; prices: { resource: string; price: number }[] }
 interface Why { placement?: { chosen?: string; policy?: string; candidates?: Candidate[] }; nodes?: QueueNode[] }
-interface Output { fd: number; data: string }
+interface Output { fd: number; data: string; service?: string; job?: number }
 interface Outcome { text: string; warnings?: string[] }
 
 interface UserUsage { user: string; jobs: number; cpu_hours: number; memory_gib_hours: number; gpu_hours: number; slots: number[] }
@@ -52,15 +52,21 @@ interface Version { snapshot: string; taken: string; path: string; size: number;
 
 interface Replica { job: number; node?: string; version: number; state: string; why?: string }
 interface ServiceFailure { version: number; why: string; time: string; rolled_back: boolean; output?: string }
-interface Service {
-  name: string; owner: string; managed: boolean; state: string; wanted: number; healthy: number; version: number; previous_version?: number;
-  command_line: string; image?: string; secrets?: string[]; ports: string[]; hosts?: string[]; address?: string; health?: string; replicas: Replica[];
+interface ServiceStatus {
+  name: string; owner: string; state: string; wanted: number; healthy: number; version: number; previous_version?: number;
+  image?: string; secrets?: string[]; ports: string[]; hosts?: string[]; address?: string; health?: string; replicas: Replica[];
   failure?: ServiceFailure; waiting?: string; problems?: string[]; restarts: number; last_restart?: { why: string; time: string };
 }
-interface Application { name: string; owner: string; mine: boolean; state: string; services: Record<string, Service> }
+interface Service extends ServiceStatus { managed: boolean; attachable: boolean; command_line: string }
+interface Application {
+  name: string; owner: string; uid: number; mine: boolean; managed: boolean; attachable: boolean; state: string; dir?: string;
+  missing?: string[]; services: Record<string, ServiceStatus>;
+}
+interface AppMount { service: string; source: string; target?: string; read_only: boolean; folder?: string }
+interface AppDetails extends Application { mounts: AppMount[]; own_volumes?: string[] }
 interface AppFile { path: string; text: string; revision: string }
 interface VM {
-  name: string; owner: string; managed: boolean; state: string; why?: string; job?: number; node?: string; cpus: number; memory: number;
+  name: string; owner: string; managed: boolean; attachable: boolean; state: string; why?: string; job?: number; node?: string; cpus: number; memory: number;
   accelerator?: string; disk?: string; ports: string[]; address?: string;
 }
 interface Schedule {

@@ -14,14 +14,15 @@ import (
 
 type machine struct {
 	view.VMJSON
-	Managed bool `json:"managed"`
+	Managed    bool `json:"managed"`
+	Attachable bool `json:"attachable"`
 }
 
 func listVMs(r *request) (any, error) {
 	resp, err := r.client.VMs.List(r.ctx, &api.ListVMsRequest{})
 	list := []machine{}
 	for _, m := range resp.GetMachines() {
-		list = append(list, machine{view.ToVMJSON(m), r.manages(m.Uid)})
+		list = append(list, machine{view.ToVMJSON(m), r.manages(m.Uid), r.attaches(m.Uid)})
 	}
 	return list, err
 }

@@ -99,9 +99,9 @@ func (a *App) Volumes() (names []string) {
 	return slices.Compact(names)
 }
 
-// ownVolumes returns those that the files declare as their own, and the anonymous ones. That excludes the volume of
+// OwnVolumes returns those that the files declare as their own, and the anonymous ones. That excludes the volume of
 // the relative paths, which Docker would not delete either.
-func (a *App) ownVolumes() []string {
+func (a *App) OwnVolumes() []string {
 	return slices.DeleteFunc(a.Volumes(), func(name string) bool {
 		return !slices.Contains(a.Source.GetVolumes(), name) && slices.ContainsFunc(a.Services, func(s *api.Service) bool {
 			named, err := mounts.ParseAll(s.Spec.Mounts)
@@ -127,8 +127,8 @@ func (u User) Remove(ctx context.Context, a *App, volumes bool) (deleted []strin
 	if err := u.pruneSecrets(ctx, a.Name, owner); err != nil || !volumes {
 		return nil, err
 	}
-	if _, err := u.Daemon.Images.RemoveVolumes(ctx, &api.RemoveVolumesRequest{Names: a.ownVolumes()}); err != nil {
+	if _, err := u.Daemon.Images.RemoveVolumes(ctx, &api.RemoveVolumesRequest{Names: a.OwnVolumes()}); err != nil {
 		return nil, errs.Wrap(err, "the application is removed, but cannot delete its volumes", "")
 	}
-	return a.ownVolumes(), nil
+	return a.OwnVolumes(), nil
 }

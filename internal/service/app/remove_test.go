@@ -10,7 +10,7 @@ import (
 func TestOnlyDeclaredAndAnonymousVolumesAreDeleted(t *testing.T) {
 	a := App{Source: &api.AppSource{Volumes: []string{"shop_db"}}, Services: []*api.Service{{Volumes: []string{"prod", "shop-db.cache", "shop_.files", "shop_db"},
 		Spec: &api.ServiceSpec{Mounts: []string{"prod:/rolled-back", "/cache", "shop_.files:/relative", "shop_db:/db"}}}}}
-	if got := a.ownVolumes(); !slices.Equal(got, []string{"shop-db.cache", "shop_db"}) {
+	if got := a.OwnVolumes(); !slices.Equal(got, []string{"shop-db.cache", "shop_db"}) {
 		t.Error(got)
 	}
 }

@@ -77,6 +77,13 @@ export async function stream(method, path, signal, receive, form) {
   }
 }
 
+/** Opens a WebSocket. Its only header that a page can set is the list of subprotocols. @param {string} path */
+export function openSocket(path) {
+  const socket = new WebSocket(`${location.origin.replace(/^http/, "ws")}/api/${path}`, ["unum-console", `token.${token}`]);
+  socket.binaryType = "arraybuffer";
+  return socket;
+}
+
 /**
  * Uploads a file. Only XMLHttpRequest reports the progress.
  * @param {string} path @param {Blob} file @param {AbortSignal} signal @param {(sent: number) => void} progress

@@ -6,7 +6,8 @@ import { h, render } from "./dom.js";
 import { clock, sentence } from "./format.js";
 import { poll } from "./live.js";
 import { noticeBoard } from "./notices.js";
-import { appPage, appsPage } from "./pages/apps.js";
+import { appPage } from "./pages/app.js";
+import { appEditorPage, appsPage } from "./pages/apps.js";
 import { eventsPage } from "./pages/events.js";
 import { filesPage } from "./pages/files.js";
 import { jobPage } from "./pages/job.js";
@@ -17,6 +18,7 @@ import { servicePage, servicesPage } from "./pages/services.js";
 import { storagePage } from "./pages/storage.js";
 import { usagePage } from "./pages/usage.js";
 import { vmsPage } from "./pages/vms.js";
+import { applyTheme, toggleTheme } from "./theme.js";
 import { button, empty, heading, icon, iconButton } from "./widgets.js";
 
 /**
@@ -28,7 +30,7 @@ import { button, empty, heading, icon, iconButton } from "./widgets.js";
 const sections = [
   { name: "", title: "Overview", icon: "overview", page: overviewPage },
   { name: "jobs", title: "Jobs", icon: "jobs", page: (context) => (context.path ? jobPage(context) : jobsPage(context)) },
-  { name: "apps", title: "Apps", icon: "apps", page: (context) => (context.path.length > 1 ? appPage(context) : appsPage(context)) },
+  { name: "apps", title: "Apps", icon: "apps", page: appsSection },
   { name: "services", title: "Services", icon: "services", page: (context) => (context.path.length > 1 ? servicePage(context) : servicesPage(context)) },
   { name: "vms", title: "VMs", icon: "vms", page: vmsPage },
   { name: "schedules", title: "Schedules", icon: "schedules", page: schedulesPage },
@@ -38,9 +40,15 @@ const sections = [
   { name: "files", title: "Files", icon: "directory", page: filesPage },
 ];
 
+/** @param {Context} context */
+function appsSection(context) {
+  const [, name, action] = context.path.split("/");
+  if (!name) return appsPage(context);
+  return action === "edit" ? appEditorPage(name, context) : appPage(name, context);
+}
+
 const loginPrefix = "#login=";
 const signOnKey = "unum-sign-on";
-const themeKey = "unum-theme";
 
 /** Aborts when the session ends. */
 let loggedIn = new AbortController();
@@ -93,13 +101,6 @@ async function finishSignOn() {
   sessionStorage.removeItem(signOnKey);
   history.replaceState(null, "", "/#/");
   return pending ? (await api.signOn(pending, response)).link : undefined;
-}
-
-function toggleTheme() {
-  const { dataset } = document.documentElement;
-  const dark = dataset.theme ? dataset.theme === "dark" : matchMedia("(prefers-color-scheme: dark)").matches;
-  dataset.theme = dark ? "light" : "dark";
-  localStorage.setItem(themeKey, dataset.theme);
 }
 
 async function logout() {
@@ -198,5 +199,5 @@ addEventListener("keydown", (event) => {
   event.preventDefault();
   search.focus();
 });
-document.documentElement.dataset.theme = localStorage.getItem(themeKey) ?? "";
+applyTheme();
 start();

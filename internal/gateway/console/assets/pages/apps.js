@@ -13,34 +13,39 @@ export function appsPage({ signal }) {
   const list = live(signal, () => "apps", 2000, (/** @type {Application[]} */ all) => {
     if (all.length === 0) return empty("apps", "No applications", "Deploy a Compose file here, or with ", h("code", {}, "unum apply"), ".");
     return table(all, (a) => `${a.name} ${a.owner}`, [
-      ["Application", (a) => [h("strong", {}, a.name), Object.values(a.services).map(serviceLink)], "grow"],
+      ["Application", (a) => [h("a", { href: appAddress(a) }, a.name), Object.values(a.services).map(serviceLink)], "grow"],
       ["Owner", (a) => a.owner, "wide"],
       ["Ports", (a) => Object.values(a.services).flatMap((s) => [...s.ports, ...s.hosts ?? []]).map((text) => h("div", {}, text)), "wide"],
       ["State", serviceBadge],
-      ["Actions", (a) => a.mine && h("a", { href: `#/apps/${encodeURIComponent(a.name)}`, "aria-label": `Edit ${a.name}` }, "Edit"), "buttons"],
+      ["Actions", (a) => a.mine && h("a", { href: `${appAddress(a)}/edit`, "aria-label": `Edit ${a.name}` }, "Edit"), "buttons"],
     ]);
   });
   const create = () => ask({
     title: "New application", verb: "Continue",
     content: field("Name (lower-case letters, digits, - and _)", h("input", { name: "name", required: true, pattern: "[a-z0-9][a-z0-9_\\-]*" })),
     action: async (form) => {
-      location.hash = `#/apps/${encoded(form, "name")}`;
+      location.hash = `#/apps/${encoded(form, "name")}/edit`;
     },
   });
   return [heading("Applications", button("New application", create, "primary")), h("section", { class: "card" }, list.element)];
 }
 
-/** @param {Service} s */
+/** @param {Application} a */
+function appAddress(a) {
+  return `#/apps/${encodeURIComponent(a.name)}${a.mine ? "" : `?owner=${a.uid}`}`;
+}
+
+/** @param {ServiceStatus} s */
 function serviceLink(s) {
   return h("small", {}, h("a", { href: `#/services/${s.name}` }, s.name), `: ${s.state}`);
 }
 
-/** @param {import("../app.js").Context} context */
-export function appPage({ signal, path }) {
-  const url = `apps/${encodeURIComponent(path.slice(1))}`;
+/** @param {string} name @param {import("../app.js").Context} context */
+export function appEditorPage(name, { signal }) {
+  const url = `apps/${encodeURIComponent(name)}`;
   const body = new Panel();
   get(`${url}/files`, signal).then((files) => body.show(editor(url, files, signal)), (error) => body.fail(error));
-  return [heading(path.slice(1)), h("section", { class: "card" }, body.element)];
+  return [heading(name), h("section", { class: "card" }, body.element)];
 }
 
 /** Returns a file with the text of its field, in which the browser has changed the line ends. @param {AppFile} file @param {string} value */
@@ -87,7 +92,8 @@ function editor(url, files, signal) {
         fate = "The files are saved.";
         await stream("POST", `${url}/apply?${query}`, signal, show);
       }
-      render(status, notice("ok", dryRun ? "the texts are valid; nothing was saved or deployed" : "the application is deployed"));
+      if (dryRun) render(status, notice("ok", "the texts are valid; nothing was saved or deployed"));
+      else render(status, notice("ok", "the application is deployed", undefined, h("a", { href: `#/${url}` }, "Open the application")));
     } catch (error) {
       render(status, actionProblem(error), fate && h("small", {}, fate));
     }

@@ -16,13 +16,24 @@ export function serviceBadge({ state }) {
   return badge(state, tones[state] ?? "busy");
 }
 
-/** @param {Service | VM} x */
+/** Links to a terminal or a screen, which opens in a tab of its own. @param {"Terminal" | "Screen"} kind @param {string} name */
+export function remoteLink(kind, name, size = "small") {
+  const href = `/${kind.toLowerCase()}.html?name=${encodeURIComponent(name)}`;
+  return h("a", { class: `button ${size}`, href, target: "_blank", "aria-label": `${kind} of ${name}` }, kind);
+}
+
+/** Reports whether a service has a container in which a terminal could open. @param {ServiceStatus} s */
+export function hasContainer(s) {
+  return Boolean(s.image) && s.replicas.some((r) => r.node) && s.wanted > 0;
+}
+
+/** @param {ServiceStatus | VM} x */
 export function endpoints({ ports, address }) {
   return [ports.map((port) => h("div", {}, port.replace(":", " → "))), address && h("small", {}, address)];
 }
 
-/** @param {Service} s */
-function problems(s) {
+/** @param {ServiceStatus} s */
+export function problems(s) {
   return [...s.waiting ? [s.waiting] : [], ...s.problems ?? []];
 }
 
@@ -89,7 +100,7 @@ function actions(s, refresh) {
     });
     if (removed) location.hash = "#/services";
   };
-  return [button("Scale", scale), s.wanted > 0 && button("Restart", restart),
+  return [s.attachable && hasContainer(s) && remoteLink("Terminal", s.name, ""), button("Scale", scale), s.wanted > 0 && button("Restart", restart),
     s.previous_version !== undefined && button("Roll back", rollBack), button("Remove", remove, "danger")];
 }
 

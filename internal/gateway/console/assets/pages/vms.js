@@ -6,7 +6,7 @@ import { h } from "../dom.js";
 import { bytes, count, visible } from "../format.js";
 import { live } from "../live.js";
 import { button, empty, heading, iconButton, table } from "../widgets.js";
-import { endpoints, serviceBadge } from "./services.js";
+import { endpoints, remoteLink, serviceBadge } from "./services.js";
 
 /** @param {import("../app.js").Context} context */
 export function vmsPage({ signal, session }) {
@@ -73,6 +73,7 @@ function actions(m, refresh) {
     action: () => send("remove"),
   });
   return [
+    m.attachable && m.state === "running" && remoteLink("Screen", m.name),
     m.state === "stopped" ? button("Start", () => attempt(() => send("start")), "small") : button("Stop", stop, "small"),
     iconButton("remove", `Remove ${m.name}`, remove),
   ];

@@ -1,0 +1,74 @@
+// What the documents of a terminal and of a screen share: the frame, and the life of their WebSocket.
+
+import { Failure, get, openSocket } from "./api.js";
+import { h, render } from "./dom.js";
+import { visible } from "./format.js";
+import { applyTheme } from "./theme.js";
+import { badge, heading, notice, problem } from "./widgets.js";
+
+/** The service or virtual machine that this document is about. */
+export const name = new URLSearchParams(location.search).get("name") ?? "";
+
+/**
+ * @typedef {object} Remote
+ * @property {string} kind "Terminal" or "Screen"
+ * @property {HTMLElement} display fills the window
+ * @property {HTMLElement[]} controls
+ * @property {() => string} path of the next WebSocket
+ * @property {(socket: WebSocket) => void} attach takes over the binary messages, once the server has accepted
+ */
+
+/** Builds the page, and returns the function that connects. The user can connect again at any time. @param {Remote} remote */
+export function remotePage({ kind, display, controls, path, attach }) {
+  const state = h("span", { role: "status" });
+  const report = h("div", { role: "alert" });
+  /** @type {WebSocket | undefined} */
+  let current;
+
+  function connect() {
+    current?.close();
+    const socket = (current = openSocket(path()));
+    /** @type {HTMLElement | undefined} */
+    let last;
+    render(state, badge("connecting", "busy"));
+    render(report);
+    socket.addEventListener("message", (event) => {
+      if (typeof event.data !== "string") return;
+      event.stopImmediatePropagation(); // noVNC would take the text for data
+      const message = JSON.parse(event.data);
+      if (message.open) {
+        render(state, badge("connected", "good"));
+        attach(socket);
+      } else last = message.error ? notice("error", message.error, message.remedy) : notice("info", message.text);
+    });
+    socket.addEventListener("close", async () => {
+      const why = last ?? await explainLoss();
+      if (socket !== current) return;
+      render(state, badge("disconnected", "neutral"));
+      render(report, why);
+    });
+  }
+
+  /** @param {Event} event */
+  function submit(event) {
+    event.preventDefault();
+    connect();
+  }
+  applyTheme();
+  document.title = `${visible(name)} · ${kind} · Unum`;
+  const form = h("form", { class: "actions", autocomplete: "off", onsubmit: submit }, controls, h("button", {}, "Reconnect"));
+  document.body.replaceChildren(h("main", { class: "remote" },
+    heading(h("span", { class: "title" }, kind, h("span", { class: "name" }, visible(name)), state), form), report, display));
+  addEventListener("pagehide", () => current?.close()); // the browser may keep the document for its Back button
+  return connect;
+}
+
+/** A page learns nothing about a WebSocket that fails, so an ordinary request finds out whether the session has ended. */
+async function explainLoss() {
+  try {
+    await get("session");
+    return notice("error", "the connection was lost");
+  } catch (error) {
+    return error instanceof Failure && error.status === 401 ? notice("error", error.message, "log in to the console, and reload this page") : problem(error);
+  }
+}
