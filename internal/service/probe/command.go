@@ -34,7 +34,8 @@ func (c Config) examine(ctx context.Context, r *endpoints.Replica) error {
 // noteCommand precedes note. A container counts its own retries, and has its own time to start.
 func (r *result) noteCommand(err error) {
 	f, _ := errors.AsType[commandFailure](err)
-	if r.starting = f.Condition == container.Starting; f.Condition == container.Unhealthy {
+	r.starting, r.failing = f.Condition == container.Starting, f.Condition == container.Unhealthy
+	if r.failing {
 		r.failures = maxFailures
 	}
 }

@@ -16,7 +16,7 @@ func TestHealthCommand(t *testing.T) {
 		cfg := Config{Listening: func(ids.Job) (map[uint16]bool, error) { return nil, nil },
 			Command: func(context.Context, ids.Job) (container.Verdict, error) { return container.Verdict{Condition: c}, nil }}
 		res.note(cfg.examine(t.Context(), &endpoints.Replica{Ports: []servicestate.Port{{Target: 80}}}))
-		if res.healthy != (c == container.Healthy) || res.starting != (c == container.Starting) {
+		if res.healthy != (c == container.Healthy) || res.starting != (c == container.Starting) || res.failing != (c == container.Unhealthy) {
 			t.Errorf("step %d: %+v", i, res)
 		}
 	}

@@ -41,6 +41,7 @@ type Health struct {
 	Why         string          `cbor:"3,keyasint,omitempty"` // it is unhealthy; never a text of the replica's
 	Incarnation ids.Incarnation `cbor:"4,keyasint,omitempty"`
 	Starting    bool            `cbor:"5,keyasint,omitempty"` // its container has had no verdict yet
+	Failing     bool            `cbor:"6,keyasint,omitempty"` // the verdict on its container is negative
 }
 
 // A Dialer connects to a port of a job on this node.
@@ -73,6 +74,7 @@ type result struct {
 	why      string
 	failures int
 	starting bool
+	failing  bool
 }
 
 // New creates a Prober and registers its handler.
@@ -176,7 +178,7 @@ func (p *Prober) serveStatus(context.Context, ids.Node, []byte, []byte) (any, []
 	defer p.mu.Unlock()
 	all := map[ids.Job]Health{}
 	for in, r := range p.replicas {
-		all[in.Job] = Health{Healthy: r.healthy, Starting: r.starting, Since: time.Since(r.since), Why: r.why, Incarnation: in.Incarnation}
+		all[in.Job] = Health{Healthy: r.healthy, Starting: r.starting, Failing: r.failing, Since: time.Since(r.since), Why: r.why, Incarnation: in.Incarnation}
 	}
 	return all, nil, nil
 }

@@ -137,10 +137,12 @@ type Replica struct {
 	Job      ids.Job `cbor:"1,keyasint"`
 	Version  uint64  `cbor:"2,keyasint"`
 	Retiring bool    `cbor:"3,keyasint,omitempty"`  // it gets no new connections, and is then stopped; never reset
-	Ready    bool    `cbor:"4,keyasint,omitempty"`  // it has been healthy for a while, at some time
+	Ready    bool    `cbor:"4,keyasint,omitempty"`  // it has been healthy for a while at some time, or is kept although unhealthy
 	Replace  bool    `cbor:"5,keyasint,omitempty"`  // it is to make way for a successor, after a restart or on another node
 	Restarts uint64  `cbor:"10,keyasint,omitempty"` // of its job, as far as Service.Restarts counts them
 	Inherits Layer   `cbor:"180,keyasint,omitzero"` // from its predecessor
+
+	Unhealthy bool `cbor:"168,keyasint,omitempty"` // it runs, but its health check keeps failing
 }
 
 // Failure describes a replica that ended, stayed unhealthy or could not start.
