@@ -83,12 +83,18 @@ func (c *plan) findInit() (err error) {
 	return err
 }
 
+const tunDevice = "/dev/net/tun"
+
 func (c *plan) findDevices() (err error) {
 	c.devices, err = container.ParseAll(c.Options.Devices, container.ParseDevice)
 	for _, d := range c.devices {
 		if st, err := os.Stat(d.Source); err != nil || st.Mode()&(os.ModeDevice|os.ModeDir) == 0 {
 			return fmt.Errorf("the node has no device %s", d.Source)
 		}
+	}
+	// Under Docker, VPN clients create this device themselves. One that a container creates here does not work.
+	if _, missing := os.Stat(tunDevice); missing == nil && c.PrivateNetwork && !c.Options.Privileged && container.Names(c.Options.CapAdd, "NET_ADMIN") {
+		c.devices = slices.Insert(c.devices, 0, container.Device{Source: tunDevice, Target: tunDevice})
 	}
 	return err
 }
@@ -150,6 +156,10 @@ func (c *plan) chooseLimits() error {
 
 // addNames chooses the container's hosts file and resolver.
 func (d *Driver) addNames(c *plan, spec *driver.Spec) {
+	if provider, ok := spec.Provider.(*task); ok && provider.Nested() {
+		c.NamesFrom = provider.layer
+		return
+	}
 	extra, _ := container.ParseAll(c.Options.ExtraHosts, container.ParseHost) // they have been checked
 	for _, h := range extra {
 		c.Hosts += fmt.Sprintf("%v\t%s\n", h.Address, h.Name)

@@ -178,11 +178,27 @@ func (p *preparation) addFile(source, target string, content []byte, uid, gid, m
 	return cmp.Or(os.WriteFile(source, content, 0o600), os.Chown(source, int(uid), int(gid)), unix.Chmod(source, mode))
 }
 
+// addNameFiles keeps the files on disk, where a container that shares the network finds them. It must see their changes:
+// a VPN client names its own resolver there.
 func (p *preparation) addNameFiles() error {
 	for name, text := range map[string]string{"hostname": p.Options.Hostname + "\n", "resolv.conf": p.Resolver, "hosts": p.Hosts} {
-		if err := p.addFile(bundle+"/"+name, "/etc/"+name, []byte(text), 0, 0, 0o644); err != nil {
+		file, staged := cmp.Or(p.NamesFrom, p.Dir)+"/"+name, bundle+"/"+name
+		if p.NamesFrom == "" {
+			_ = os.Remove(file) // that of a kept layer's last run
+			uid, gid := p.mapping().Of(0, 0)
+			if err := cmp.Or(os.WriteFile(file, []byte(text), 0o600), os.Chown(file, int(uid), int(gid)), unix.Chmod(file, 0o644)); err != nil {
+				return err
+			}
+		} else if _, err := os.Stat(file); err != nil { // an earlier release has started that container
+			return fmt.Errorf("the container whose network it shares offers no %s; restart that service", name)
+		}
+		if err := cmp.Or(os.WriteFile(staged, nil, 0o600), unix.Mount(file, staged, "", unix.MS_BIND, "")); err != nil {
+			return &fs.PathError{Op: "mount", Path: "/etc/" + name, Err: err}
+		}
+		if err := restrict(staged, unix.MOUNT_ATTR_NOSUID); err != nil {
 			return err
 		}
+		p.bind(staged, "/etc/"+name)
 	}
 	if p.MoreHosts == "" {
 		return nil
@@ -195,10 +211,13 @@ func (m *monitor) tuneNetwork() error {
 	if !m.PrivateNetwork {
 		return nil
 	}
-	defaults := []string{"net.ipv4.ip_unprivileged_port_start=0"}
-	// Subordinate IDs lie above Docker's range, which is the widest that older kernels accept.
-	if os.WriteFile("/proc/sys/net/ipv4/ping_group_range", []byte("0 4294967294"), 0) != nil {
-		defaults = append(defaults, "net.ipv4.ping_group_range=0 2147483647")
+	var defaults []string
+	if m.NamesFrom == "" { // otherwise they would undo the settings of the network's owner
+		defaults = []string{"net.ipv4.ip_unprivileged_port_start=0"}
+		// Subordinate IDs lie above Docker's range, which is the widest that older kernels accept.
+		if os.WriteFile("/proc/sys/net/ipv4/ping_group_range", []byte("0 4294967294"), 0) != nil {
+			defaults = append(defaults, "net.ipv4.ping_group_range=0 2147483647")
+		}
 	}
 	all, err := container.ParseAll(append(defaults, m.Options.Sysctls...), container.ParseSysctl)
 	for _, s := range all {

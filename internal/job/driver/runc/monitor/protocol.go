@@ -50,6 +50,8 @@ type Plan struct {
 	Resolver       string `cbor:"12,keyasint,omitempty"` // the content of /etc/resolv.conf
 	Hosts          string `cbor:"13,keyasint,omitempty"` // the beginning of /etc/hosts
 	MoreHosts      string `cbor:"14,keyasint,omitempty"` // the path of a changing file with the rest
+	// NamesFrom is the Dir of the container whose network this one shares. Its name files replace Resolver and Hosts.
+	NamesFrom string `cbor:"30,keyasint,omitempty"`
 }
 
 // SingleUser reports whether all of the container's processes run as the job's user, without capabilities.
