@@ -23,7 +23,7 @@ func ContainerFromAPI(p *api.ContainerOptions) container.Options {
 	o := container.Options{Confined: p.Confined, Hostname: p.Hostname, User: p.User, GroupAdd: p.GroupAdd,
 		CapAdd: p.CapAdd, CapDrop: p.CapDrop, Privileged: p.Privileged, Devices: p.Devices, SecurityOptions: p.SecurityOptions,
 		ReadOnly: p.ReadOnly, Init: p.Init, TTY: p.Tty, StdinOpen: p.StdinOpen, ShmSize: p.ShmSize, Sysctls: p.Sysctls, Ulimits: p.Ulimits,
-		PidsLimit: p.PidsLimit, StopSignal: p.StopSignal, ExtraHosts: p.ExtraHosts,
+		PidsLimit: p.PidsLimit, StopSignal: p.StopSignal, ExtraHosts: p.ExtraHosts, EngineSockets: p.EngineSockets,
 		Health: container.Health{Test: h.GetTest(), Interval: h.GetInterval().AsDuration(), Timeout: h.GetTimeout().AsDuration(),
 			StartPeriod: h.GetStartPeriod().AsDuration(), StartInterval: h.GetStartInterval().AsDuration(), Retries: h.GetRetries()}}
 	for _, f := range p.SecretFiles {
@@ -41,7 +41,7 @@ func ContainerToAPI(o *container.Options) *api.ContainerOptions {
 	p := &api.ContainerOptions{Confined: o.Confined, Hostname: o.Hostname, User: o.User, GroupAdd: o.GroupAdd,
 		CapAdd: o.CapAdd, CapDrop: o.CapDrop, Privileged: o.Privileged, Devices: o.Devices, SecurityOptions: o.SecurityOptions,
 		ReadOnly: o.ReadOnly, Init: o.Init, Tty: o.TTY, StdinOpen: o.StdinOpen, ShmSize: o.ShmSize, Sysctls: o.Sysctls, Ulimits: o.Ulimits,
-		PidsLimit: o.PidsLimit, StopSignal: o.StopSignal, ExtraHosts: o.ExtraHosts,
+		PidsLimit: o.PidsLimit, StopSignal: o.StopSignal, ExtraHosts: o.ExtraHosts, EngineSockets: o.EngineSockets,
 		Health: &api.HealthCommand{Test: h.Test, Interval: durationpb.New(h.Interval), Timeout: durationpb.New(h.Timeout),
 			StartPeriod: durationpb.New(h.StartPeriod), StartInterval: durationpb.New(h.StartInterval), Retries: h.Retries}}
 	for _, f := range o.SecretFiles {
@@ -103,7 +103,7 @@ func containerSettings(o *container.Options) [][2]string {
 		{"devices", quote(o.Devices)}, {"security-opt", quote(o.SecurityOptions)}, {"read-only", plain(o.ReadOnly)}, {"init", plain(o.Init)},
 		{"tty", plain(o.TTY)}, {"stdin-open", plain(o.StdinOpen)}, {"shm-size", units.Size(o.ShmSize).String()}, {"sysctls", quote(o.Sysctls)},
 		{"ulimits", quote(o.Ulimits)}, {"pids-limit", plain(o.PidsLimit)}, {"stop-signal", quote(o.StopSignal)},
-		{"secret-files", quote(files)}, {"extra-hosts", quote(o.ExtraHosts)},
+		{"secret-files", quote(files)}, {"extra-hosts", quote(o.ExtraHosts)}, {"docker-socket", quote(o.EngineSockets)},
 		{"health-interval", plain(h.Interval)}, {"health-cmd-timeout", plain(h.Timeout)}, {"health-start-period", plain(h.StartPeriod)},
 		{"health-start-interval", plain(h.StartInterval)}, {"health-retries", plain(h.Retries)}}
 }

@@ -54,6 +54,10 @@ func (sv *Server) put(ctx context.Context, req *api.PutServiceRequest) (*api.Ser
 	if err := sv.joinApp(was, &v); err != nil {
 		return nil, err
 	}
+	unlabelled, err := sv.setMetadata(&v, req)
+	if err != nil {
+		return nil, err
+	}
 	l, err := sv.prepare(ctx, was, &v, req)
 	if err != nil {
 		return nil, err
@@ -66,10 +70,11 @@ func (sv *Server) put(ctx context.Context, req *api.PutServiceRequest) (*api.Ser
 	if err != nil {
 		return nil, err
 	}
-	remarks = slices.Concat(remarks, others.networkRemarks(req), failoverRemarks(was, req))
+	remarks = slices.Concat(remarks, others.networkRemarks(req), unlabelled, failoverRemarks(was, req))
 	sv.SetLaunch(was, &v, l)
 	s, act := was.Clone(), "update service"
-	resp := &api.ServiceChange{Remarks: remarks, Created: was.Mod == 0, Failures: was.Failure.Count, Differences: differences(&was.Current, &v)}
+	adopted := adoptMetadata(s, &v)
+	resp := &api.ServiceChange{Remarks: remarks, Created: was.Mod == 0, Failures: was.Failure.Count, Differences: differences(&s.Current, &v)}
 	if resp.Created {
 		act = "create service"
 	}
@@ -80,6 +85,7 @@ func (sv *Server) put(ctx context.Context, req *api.PutServiceRequest) (*api.Ser
 			s.PassLayers(was.Current.Number)
 		}
 	}
+	resp.Differences = append(resp.Differences, adopted...)
 	updated := s.Latest != was.Latest
 	if err := setSource(s, req.Source); err != nil {
 		return nil, err

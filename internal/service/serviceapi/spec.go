@@ -106,7 +106,7 @@ func toAPI(v *servicestate.Version, private bool) *api.ServiceSpec {
 	p.Hosts, p.Mounts = hostTexts(v), s.Mounts
 	describeApp(p, v)
 	if private {
-		p.Container = ContainerToAPI(&s.Container)
+		p.Container, p.Metadata = ContainerToAPI(&s.Container), metadataToAPI(s.Metadata)
 		p.Env, p.Secrets, p.Health = s.Env, s.Secrets, v.Health
 	}
 	return p
@@ -138,6 +138,7 @@ func differences(was, v *servicestate.Version) (lines []string) {
 		}
 	}
 	lines = append(lines, containerDifferences(&was.Spec.Container, &v.Spec.Container)...)
+	lines = append(lines, metadataDifferences(was.Spec.Metadata, v.Spec.Metadata)...)
 	if old, now := rootOf(was), rootOf(v); was.Spec.Image == v.Spec.Image && now != "" && now != old {
 		lines = append(lines, "image: its content has changed")
 	}
