@@ -40,6 +40,7 @@ var features = []func(*serverParts) (feature, error){
 	openHTTPS,
 	openServiceNetwork,
 	openServices,
+	openEngine,
 	openVMs,
 	openBackups,
 	openAlerts,
