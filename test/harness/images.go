@@ -115,6 +115,10 @@ const changesLayer = `'exec 3< kept 4> /var/cache/log; echo before >&4; rm -r go
 	echo top >> /top; echo tmp > /tmp/t; echo shm > /dev/shm/s; trap "end=1" USR1; echo ready; until [ "$end" ]; do sleep 0.1 || :; done
 	test -s /etc/hosts; echo after >&4; echo $(id -u) * old/* $(cat - /var/cache/log soft /top /tmp/t /dev/shm/s <&3) $(stat -c "%h %a %u" old/g)'`
 
+// changesTop does the same in / itself.
+const changesTop = `'mkdir /out; cd /out; exec 4> /log; echo before >&4; ln -s out /link; mv /top /out/moved; rm -r /srv
+	trap "end=1" USR1; echo ready; until [ "$end" ]; do sleep 0.1 || :; done; echo after >&4; echo $(cat /log /link/moved; [ -e /top -o -e /srv ] || echo gone)'`
+
 // CheckImageMigration checks that a job in an image keeps its changed files through a migration and a checkpoint.
 func CheckImageMigration(c ImageLab) {
 	testenv.CRIU(c.T, criu.Find)
@@ -124,9 +128,14 @@ func CheckImageMigration(c ImageLab) {
 			j=$(unum restore $j --on n1); unum kill -USR1 $j; unum wait $j; unum logs $j`,
 			"ready\n"+uid+" hard kept old soft old/g image before after new image top tmp shm 2 640 "+uid+"\n")
 	}
-	// CRIU ignores the image's settings for root too, and does not start if the job could give it others.
 	c.Push("app:root", v1.Config{User: "0"})
-	for change, want := range map[string]string{":": "moved", "echo /top > /etc/ld.so.preload": "changed /etc/ld.so.preload", "chmod 777 /etc": "opened /etc"} {
+	for _, unum := range []string{"$zora", "unum"} {
+		c.Says("set -e; j=$("+unum+" run --on n1 --detach --image $reg/app:root --mount top:/data sh -ec "+changesTop+"); "+UntilLogged("ready")+`
+			{ unum migrate $j n2; unum checkpoint $j; unum kill -KILL $j; unum wait $j || :; } > /dev/null
+			j=$(unum restore $j --on n1); unum kill -USR1 $j; unum wait $j; unum logs $j`, "ready\nbefore after image gone\n")
+	}
+	// CRIU ignores the image's settings for root too, and does not start if the job could give it others.
+	for change, want := range map[string]string{":": "moved", "echo /top > /etc/ld.so.preload": "changed /etc/ld.so.preload", "chmod 777 /etc": "opened /etc", "chmod 777 /": "opened / "} {
 		c.Says("j=$(unum run --on n1 --detach --image $reg/app:root sh -c '"+change+"; echo ready; exec sleep 1000'); "+UntilLogged("ready")+
 			"out=$(unum migrate $j n2 2>&1 && echo moved); case $out in *'"+want+"'*) ;; *) echo $out; esac; unum kill $j; unum wait $j; echo $?", "143\n")
 	}

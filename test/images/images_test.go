@@ -30,6 +30,12 @@ func imagesRun(c harness.ImageLab) {
 c = ctypes.CDLL(None, use_errno=True); store = b"/unum/.roots/4711/"; open("file", "w")
 for a, b, exchange in (b"parent", store + b"new", 0), (store + b"inside", b"new", 0), (b"file", store + b"inside", 2):
 	print(c.renameat2(-100, a, -100, b, exchange) and ctypes.get_errno())'; rmdir /unum/.roots/4711/inside`, "18\n18\n18\n") // EXDEV
+	c.Says("$zora run --image $app 'mkdir /new; touch /tmp/f; ln /tmp/f /new/f; rm /top; ls /new'", "f\n")
+	for _, guarded := range []string{"mv /etc /old", "mv /run /old", "chmod 777 /"} { // CRIU reads them as root
+		c.Fails("$zora run --image $app '"+guarded+"'", 1, "not permitted")
+	}
+	c.Push("app:numeric", v1.Config{User: "1001"})
+	c.Says("unum run --image $reg/app:numeric sh -c 'id -u; id -g; mkdir /new 2> /dev/null || echo denied'", "1001\n0\ndenied\n")
 	c.Push("app:root", v1.Config{User: "0"})
 	c.Says("$zora run --image $reg/app:root sh -c 'id -u; pwd'", "4711\n/unum/w\n")
 	c.Fails("$zora run --image $reg/app:root", 125, "names no command")

@@ -15,13 +15,19 @@ import (
 // maxAccounts bounds /etc/passwd and /etc/group of a job's home, in bytes.
 const maxAccounts = 16 << 20
 
-// renumber covers a file of accounts in the root at top with one that has this node's numbers in its third and fourth field.
+// etc is the /etc of a job's root.
+type etc struct {
+	root    int
+	scratch int // a directory for the texts that cover its files
+}
+
+// renumber covers a file of accounts with one that has this node's numbers in its third and fourth field.
 // Else a name would lead to the number that somebody else has here.
-func renumber(top int, name string, third, fourth map[uint32]uint32) error {
+func (e etc) renumber(name string, third, fourth map[uint32]uint32) error {
 	if len(third)+len(fourth) == 0 {
 		return nil
 	}
-	return cover(top, name, func(path string) (string, error) {
+	return e.cover(name, func(path string) (string, error) {
 		theirs, err := os.Open(path)
 		if os.IsPermission(err) { // it names nobody to the job
 			return "", nil
@@ -37,28 +43,28 @@ func renumber(top int, name string, third, fourth map[uint32]uint32) error {
 	})
 }
 
-// resolver gives the root at top this node's way to find machines by name. Images leave that to who runs them.
-func resolver(top int, hosts string) (err error) {
+// resolver gives the root this node's way to find machines by name. Images leave that to who runs them.
+func (e etc) resolver(hosts string) (err error) {
 	for _, name := range []string{"hosts", "resolv.conf"} {
 		if st, missing := os.Stat(hosts); name == "hosts" && missing == nil && st.Size() > 0 {
-			err = withEtc(top, name, func(fd int) error { return mountReadOnly(unix.AT_FDCWD, hosts, fd) })
+			err = withEtc(e.root, name, func(fd int) error { return mountReadOnly(unix.AT_FDCWD, hosts, fd) })
 			continue
 		}
 		ours, _ := os.ReadFile("/etc/" + name)
-		err = errors.Join(err, cover(top, name, func(string) (string, error) { return string(ours), nil }))
+		err = errors.Join(err, e.cover(name, func(string) (string, error) { return string(ours), nil }))
 	}
 	return err
 }
 
-// cover mounts another text on a regular file in /etc of the root at top, unless that is "". other gets a path to the file,
+// cover mounts another text on a regular file in /etc, unless that is "". other gets a path to the file,
 // which is not opened here: a user's link may lead to a device.
-func cover(top int, name string, other func(path string) (string, error)) error {
-	return withEtc(top, name, func(fd int) error {
+func (e etc) cover(name string, other func(path string) (string, error)) error {
+	return withEtc(e.root, name, func(fd int) error {
 		text, err := other("/proc/self/fd/" + strconv.Itoa(fd))
 		if err != nil || text == "" {
 			return err
 		}
-		return mountText(top, name, text, fd)
+		return mountText(e.scratch, name, text, fd)
 	})
 }
 

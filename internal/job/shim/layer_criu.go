@@ -37,10 +37,13 @@ func protected(path string, kind uint32) bool {
 // checkToolSettings refuses a job's root in which CRIU could find other settings than toolSettings. An entry point
 // that starts as root can change them, or give them to the user that it becomes.
 func checkToolSettings(root string) error {
-	for _, dir := range []string{"/etc", filepath.Dir(jobapi.CRIUCache)} {
+	for _, dir := range []string{"/", "/etc", filepath.Dir(jobapi.CRIUCache)} {
 		if !protected(root+dir, unix.S_IFDIR) {
 			return fmt.Errorf("the job has opened %s to other users, and CRIU would read settings there as root", dir)
 		}
+	}
+	if st, err := os.Lstat(root + "/tmp"); err != nil || !st.IsDir() {
+		return errors.New("the job has replaced /tmp, which CRIU would use as root")
 	}
 	for name, text := range toolSettings() {
 		if path := root + "/etc/" + name; !protected(path, unix.S_IFREG) || !hasText(path, text) {

@@ -44,11 +44,9 @@ func (sp *Spec) unlike() (path string) {
 	return path
 }
 
-// enter gives this thread the job's root. That is a directory in memory, in which each name of Root.Dir and of
-// jobapi.Own is a mount: so nothing is mounted on what another machine or a user can replace.
+// enter gives this thread the job's root.
 func (sp *Spec) enter() error {
-	r := sp.Root
-	if r == nil {
+	if sp.Root == nil {
 		return nil
 	}
 	top, err := newTop()
@@ -56,28 +54,35 @@ func (sp *Spec) enter() error {
 		return err
 	}
 	defer unix.Close(top)
-	from, names, err := sp.list(top)
+	if sp.Root.Layered {
+		return sp.enterLayer(top)
+	}
+	if err := sp.fillTop(top); err != nil {
+		return err
+	}
+	if err := errors.Join(sp.coverEtc(top, top), kernel.MountSetattr(top, "", unix.AT_EMPTY_PATH, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY})); err != nil {
+		return err
+	}
+	return sp.pivot(top)
+}
+
+// fillTop makes each name of Root.Dir and of jobapi.Own a mount in top: so nothing is mounted on what another machine or
+// a user can replace.
+func (sp *Spec) fillTop(top int) error {
+	from, names, err := sp.list()
 	if err != nil {
 		return err
 	}
 	defer from.Close()
 	own := jobapi.Own
-	if r.Layered {
-		own = besideLayer
-	} else if sp.Program.Child != nil { // its parent may have given it files there
+	if sp.Program.Child != nil { // its parent may have given it files there
 		own = slices.DeleteFunc(slices.Clone(own), func(name string) bool { return name == "tmp" })
 	}
-	for _, name := range own {
-		if err := graft(top, name, unix.AT_FDCWD, "/"+name, unix.AT_RECURSIVE, 0); err != nil && err != unix.ENOENT {
-			return &os.PathError{Op: "mount", Path: "/" + name, Err: err}
-		}
+	if err := graftOwn(top, own); err != nil {
+		return err
 	}
 	attrs := uint64(unix.MOUNT_ATTR_NOSUID | unix.MOUNT_ATTR_NODEV)
-	if r.Layered {
-		if err := mountSharedMemory(top); err != nil {
-			return err
-		}
-	} else if r.Fixed {
+	if sp.Root.Fixed {
 		attrs |= unix.MOUNT_ATTR_RDONLY
 	}
 	for _, name := range names {
@@ -95,18 +100,33 @@ func (sp *Spec) enter() error {
 			return &os.PathError{Op: "mount", Path: "/" + name, Err: err}
 		}
 	}
+	return nil
+}
+
+// graftOwn mounts those of the node's top-level directories in root that exist.
+func graftOwn(root int, names []string) error {
+	for _, name := range names {
+		if err := graft(root, name, unix.AT_FDCWD, "/"+name, unix.AT_RECURSIVE, 0); err != nil && err != unix.ENOENT {
+			return &os.PathError{Op: "mount", Path: "/" + name, Err: err}
+		}
+	}
+	return nil
+}
+
+// coverEtc gives root this node's resolver and account numbers. It keeps the new texts in the directory scratch.
+func (sp *Spec) coverEtc(root, scratch int) error {
+	r, e := sp.Root, etc{root, scratch}
 	if r.Fixed {
-		if err := resolver(top, sp.Hosts); err != nil {
+		if err := e.resolver(sp.Hosts); err != nil {
 			return err
 		}
 	}
-	if err := errors.Join(renumber(top, "passwd", r.Users, r.Groups), renumber(top, "group", r.Groups, nil)); err != nil {
-		return err
-	}
-	if err := r.Mounts.Attach(int(from.Fd()), top); err != nil {
-		return err
-	}
-	if err := errors.Join(kernel.MountSetattr(top, "", unix.AT_EMPTY_PATH, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}), unix.Fchdir(top)); err != nil {
+	return errors.Join(e.renumber("passwd", r.Users, r.Groups), e.renumber("group", r.Groups, nil))
+}
+
+// pivot makes a mount this thread's root, and detaches all others.
+func (sp *Spec) pivot(root int) error {
+	if err := unix.Fchdir(root); err != nil {
 		return err
 	}
 	if err := unix.PivotRoot(".", "."); err != nil {
@@ -119,11 +139,8 @@ func (sp *Spec) enter() error {
 	return unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
 }
 
-// list opens Root.Dir, or an overlay of it in top, and returns its names.
-func (sp *Spec) list(top int) (dir *os.File, names []string, err error) {
-	if sp.Root.Layered {
-		return sp.mountLayer(top)
-	}
+// list opens Root.Dir, and returns its names.
+func (sp *Spec) list() (dir *os.File, names []string, err error) {
 	if !sp.Root.Named {
 		return list(sp.Root.Dir)
 	}
@@ -177,7 +194,7 @@ func newTop() (int, error) {
 	return top, err
 }
 
-// graft mounts what a path leads to at a new name in top.
+// graft mounts what a path leads to at a name in top, which it creates if that is missing.
 func graft(top int, name string, dir int, path string, flags uint, attrs uint64) error {
 	tree, err := unix.OpenTree(dir, path, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|flags)
 	if err != nil {
@@ -192,6 +209,9 @@ func graft(top int, name string, dir int, path string, flags uint, attrs uint64)
 		err = unix.Mkdirat(top, name, 0o755)
 	} else {
 		err = unix.Mknodat(top, name, unix.S_IFREG, 0)
+	}
+	if err == unix.EEXIST {
+		err = nil
 	}
 	if err == nil && attrs != 0 {
 		err = kernel.MountSetattr(tree, "", unix.AT_EMPTY_PATH, &unix.MountAttr{Attr_set: attrs})

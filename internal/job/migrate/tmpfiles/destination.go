@@ -62,15 +62,6 @@ func (d destination) create(h *tar.Header, data io.Reader) (err error) {
 	return d.setAttributes(d.Name, h)
 }
 
-// overwrite replaces the content and the attributes of an existing regular file.
-func (d destination) overwrite(h *tar.Header, data io.Reader) error {
-	file, err := d.Dir.OpenRegular(d.Base, unix.O_TRUNC)
-	if err != nil {
-		return beneath.PathError("open", d.path, err)
-	}
-	return d.fill(file, h, data)
-}
-
 // fill gives an empty file its content and attributes, and closes it.
 func (d destination) fill(file beneath.Handle, h *tar.Header, data io.Reader) (err error) {
 	f := file.OSFile(d.path)

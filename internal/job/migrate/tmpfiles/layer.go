@@ -92,7 +92,32 @@ func (p *packer) layer() error {
 	for _, path := range []string{"/", "/etc/hosts", "/etc/resolv.conf", jobapi.CRIUCache} { // each node provides these
 		p.done[path] = true
 	}
+	table, err := p.Layer.mounts()
+	if err != nil {
+		return err
+	}
+	for _, m := range table { // and these mount points, which release 0.4 would refuse
+		if filepath.Dir(m.Mountpoint) == "/" && m.FSType != "overlay" && m.Mountpoint != "/dev" {
+			p.done[m.Mountpoint] = true
+		}
+	}
 	return p.add(".", true)
+}
+
+// announceLink precedes a link that the job has created in / with a whiteout. Release 0.4, whose jobs cannot change /,
+// would silently drop the link, but refuses the whiteout.
+func (p *packer) announceLink(link *os.File, path string) error {
+	if p.Layer == "" || filepath.Dir(path) != "/" {
+		return nil
+	}
+	if _, err := unix.Getxattr(pathOf(link), "trusted.overlay.origin", nil); err == nil { // it is the image's
+		return nil
+	}
+	h := &tar.Header{Typeflag: tar.TypeChar, Name: path, Format: tar.FormatPAX}
+	if p.size += cost(h); p.tar == nil {
+		return nil
+	}
+	return p.tar.WriteHeader(h)
 }
 
 func isOpaque(dir *os.File) bool {
@@ -143,24 +168,19 @@ func (l Layer) at(name string, f func(destination) error) error {
 	return f(destination{beneath.Handle(dir.Fd()).At(filepath.Base(name)), name})
 }
 
-// place applies one entry. It changes directories and top-level files in place, because mounts refer to them.
+// place applies one entry. It changes directories in place, because mounts refer to them.
 func (l Layer) place(table mountTable, d destination, h *tar.Header, data io.Reader) error {
-	top := filepath.Dir(h.Name) == "/"
-	if h.Typeflag == tar.TypeDir && (!top || h.Name == "/dev" || l.Copies(h.Name)) {
+	if h.Typeflag == tar.TypeDir {
 		// The change of owner moves the name to the upper layer, so its type is then certain.
 		pinned := d.Chown(h.Uid, h.Gid) == nil
 		if st, err := d.Dir.Lstat(d.Base); pinned && err == nil && st.Mode&unix.S_IFMT == unix.S_IFDIR {
 			return updateDir(table, d, h)
 		}
 	}
-	switch {
-	case top && h.Typeflag == tar.TypeSymlink: // the job cannot change it
-		return nil
-	case top && (h.Typeflag == tar.TypeReg || h.Typeflag == typeSparse):
-		return d.overwrite(h, data)
-	case !top && table.needs(h.Name) && h.Typeflag == tar.TypeReg && h.Size == 0: // a mount point
-		return nil
-	case top, table.needs(h.Name):
+	if table.needs(h.Name) {
+		if h.Typeflag == tar.TypeReg && h.Size == 0 { // a mount point
+			return nil
+		}
 		return errs.E(errs.Busy, "", "", "the image has changed")
 	}
 	if err := d.removeAll(); err != nil || h.Typeflag == tar.TypeChar {

@@ -3,34 +3,46 @@ package tmpfiles
 import (
 	"archive/tar"
 	"bytes"
-	"errors"
 	"os"
 	"testing"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/job/jobapi"
-	"github.com/unum-os/unum/internal/sys/beneath"
 )
 
-// A top-level file is overwritten in place, which must not open a pipe or a device that the image has there.
-func TestLayerOverwritesOnlyRegularFiles(t *testing.T) {
+// testLayer returns a layer without mounts.
+func testLayer(t *testing.T) Layer {
 	machine(t)
 	task := t.TempDir()
-	merged := task + "/root/" + jobapi.LayerMerged
-	must(t, os.MkdirAll(merged, 0o755), os.WriteFile(task+"/mountinfo", nil, 0o600),
-		os.WriteFile(merged+"/file", []byte("old"), 0o600), unix.Mkfifo(merged+"/pipe", 0o600))
-	reader, err := os.OpenFile(merged+"/pipe", os.O_RDONLY|unix.O_NONBLOCK, 0)
-	must(t, err)
-	defer reader.Close()
-	overwrite := func(name string) error {
-		return Layer(task+"/root").Unpack(bytes.NewReader(bundle(tar.Header{Typeflag: tar.TypeReg, Name: name})), nil, sameGroup)
+	root := task + "/root/"
+	must(t, os.MkdirAll(root+jobapi.LayerMerged, 0o755), os.Mkdir(root+jobapi.LayerUpper, 0o755), os.WriteFile(task+"/mountinfo", nil, 0o600))
+	return Layer(task + "/root")
+}
+
+// A file of the bundle must not be written into a pipe or a device that the image has under its name.
+func TestLayerReplacesTopLevelFiles(t *testing.T) {
+	l := testLayer(t)
+	merged := string(l) + "/" + jobapi.LayerMerged
+	must(t, os.WriteFile(merged+"/file", []byte("old"), 0o600), unix.Mkfifo(merged+"/pipe", 0o600))
+	for _, name := range []string{"/file", "/pipe", "/new"} {
+		must(t, l.Unpack(bytes.NewReader(bundle(tar.Header{Typeflag: tar.TypeReg, Name: name})), nil, sameGroup))
+		if st, err := os.Stat(merged + name); err != nil || st.Size() != 0 || st.Mode() != 0o777 {
+			t.Errorf("%s is %+v, %v", name, st, err)
+		}
 	}
-	must(t, overwrite("/file"))
-	if st, err := os.Stat(merged + "/file"); err != nil || st.Size() != 0 || st.Mode() != 0o777 {
-		t.Errorf("the file is %+v, %v", st, err)
+}
+
+func TestNewTopLevelLinkFollowsAWhiteout(t *testing.T) {
+	l := testLayer(t)
+	must(t, os.Symlink("srv", string(l)+"/"+jobapi.LayerUpper+"/link"))
+	var packed bytes.Buffer
+	must(t, Choice{Layer: l}.Pack(&packed))
+	if h, err := tar.NewReader(bytes.NewReader(packed.Bytes())).Next(); err != nil || h.Typeflag != tar.TypeChar {
+		t.Errorf("release 0.4 would accept %+v, %v", h, err)
 	}
-	if err := overwrite("/pipe"); !errors.Is(err, beneath.ErrNotRegular) {
-		t.Errorf("over a pipe: %v", err)
+	must(t, l.Unpack(&packed, nil, sameGroup))
+	if target, err := os.Readlink(string(l) + "/" + jobapi.LayerMerged + "/link"); target != "srv" {
+		t.Errorf("the link leads to %q, %v", target, err)
 	}
 }

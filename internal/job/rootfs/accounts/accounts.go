@@ -74,17 +74,9 @@ func findAccount(list []account, key string) (account, bool) {
 	return account{id: id}, numeric
 }
 
-// ForJob interprets USER[:GROUP]. A user without an account gets the group of the same number, because group 0 would
-// be the node's.
-func (f Files) ForJob(spec string) (who idmap.IDs, home string, err error) {
-	user, _, _ := strings.Cut(spec, ":")
-	return f.resolve(spec, cmp.Or(user, "0"))
-}
-
-// ForContainer interprets USER[:GROUP] and further groups as Docker does. A user without an account gets group 0, and the
-// primary group is also a supplementary one.
+// ForContainer is ForJob with further groups. As under Docker, the primary group is also a supplementary one.
 func (f Files) ForContainer(spec string, more []string) (who idmap.IDs, home string, err error) {
-	if who, home, err = f.resolve(spec, "0"); err != nil {
+	if who, home, err = f.ForJob(spec); err != nil {
 		return who, "", err
 	}
 	for _, name := range more {
@@ -98,7 +90,8 @@ func (f Files) ForContainer(spec string, more []string) (who idmap.IDs, home str
 	return who, home, nil
 }
 
-func (f Files) resolve(spec, defaultGroup string) (who idmap.IDs, home string, err error) {
+// ForJob interprets USER[:GROUP]. As under Docker, a user without an account gets group 0.
+func (f Files) ForJob(spec string) (who idmap.IDs, home string, err error) {
 	userName, groupName, _ := strings.Cut(spec, ":")
 	user, ok := findAccount(parseAccounts(f.Passwd, 6), cmp.Or(userName, "0"))
 	if !ok && userName != "root" {
@@ -114,7 +107,7 @@ func (f Files) resolve(spec, defaultGroup string) (who idmap.IDs, home string, e
 		}
 		groupName = cmp.Or(groupName, user.fields[3], strconv.Itoa(int(who.UID)))
 	}
-	who.GID, err = f.group(cmp.Or(groupName, defaultGroup))
+	who.GID, err = f.group(cmp.Or(groupName, "0"))
 	return who, strings.ToValidUTF8(home, "?"), err
 }
 

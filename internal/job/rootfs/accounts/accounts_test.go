@@ -12,7 +12,7 @@ const (
 
 func TestResolveUser(t *testing.T) {
 	for spec, want := range map[string]string{"": "0 0 [] /root", "web": "33 34 [50] /srv", "33": "33 34 [50] /srv", "web:mail": "33 8 [] /srv",
-		"1001": "1001 1001 [] /", "1001:0": "1001 0 [] /", "nobody": "", "web:none": "", "4294967295": "", "-1": ""} {
+		"1001": "1001 0 [] /", "1001:0": "1001 0 [] /", "nobody": "", "web:none": "", "4294967295": "", "-1": ""} {
 		who, home, err := Files{samplePasswd, sampleGroup}.ForJob(spec)
 		if got := fmt.Sprint(who.UID, who.GID, who.Groups, " ", home); (err != nil) != (want == "") || err == nil && got != want {
 			t.Errorf("%q: %s, %v; want %q", spec, got, err, want)
