@@ -118,6 +118,7 @@ func (s *Server) refresh(ctx context.Context) ([]*replica, error) {
 			all = append(all, replicas...)
 		}
 	}
+	setProviders(all)
 	s.addSamples(ctx, all)
 	for owner, t := range tenants {
 		t.publish(slices.DeleteFunc(slices.Clone(all), func(c *replica) bool { return c.service.Owner != owner }))

@@ -66,6 +66,14 @@ func TestInspect(t *testing.T) {
 	r.same("version", get[system.VersionResponse](r, "/version").APIVersion, r.open(proxyJob, "HEAD /_ping").Header.Get("Api-Version"))
 }
 
+func TestASharedNetworkNamesItsProvider(t *testing.T) {
+	r := newRig(t)
+	r.change(func() { r.add(ana, "shop", "sidecar", 9, 2).App.NetworkOf = "shop-web" })
+	testenv.Await(t, "the sidecar", func() bool { return strings.Contains(r.names(""), "sidecar") })
+	c := get[docker.InspectResponse](r, "/containers/shop-sidecar-1/json")
+	r.same("its network", []any{c.HostConfig.NetworkMode, c.NetworkSettings.Networks}, "[container:"+r.web().ID+" map[]]")
+}
+
 func TestListFilters(t *testing.T) {
 	r := newRig(t)
 	const web, both = "/shop-web-1", "/shop-web-1 /edge-proxy-1"

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"maps"
 	"net/netip"
 	"slices"
@@ -16,6 +17,8 @@ import (
 // attachments returns a container's networks, with Docker's names for the node's network and for none.
 func (c *replica) attachments() []servicestate.Attachment {
 	switch v := c.version; {
+	case v.App.NetworkOf != "":
+		return nil
 	case v.HostNetwork:
 		return []servicestate.Attachment{{Name: network.NetworkHost}}
 	case len(v.App.Networks) == 0:
@@ -25,7 +28,23 @@ func (c *replica) attachments() []servicestate.Attachment {
 	}
 }
 
-func (c *replica) networkMode() string { return c.attachments()[0].Name }
+// setProviders resolves network_mode: service. Proxies take such a container's address from its provider.
+func setProviders(all []*replica) {
+	for _, c := range all {
+		if name := c.version.App.NetworkOf; name != "" {
+			if i := slices.IndexFunc(all, func(p *replica) bool { return p.service.Name == name && p.service.Owner == c.service.Owner }); i >= 0 {
+				c.provider = all[i].id
+			}
+		}
+	}
+}
+
+func (c *replica) networkMode() string {
+	if name := c.version.App.NetworkOf; name != "" {
+		return "container:" + cmp.Or(c.provider, name)
+	}
+	return c.attachments()[0].Name
+}
 
 func (c *replica) networkID(name string) string { return makeID("network", c.service.Owner, name) }
 

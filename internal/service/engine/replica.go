@@ -34,6 +34,7 @@ type replica struct {
 	version  *servicestate.Version
 	job      jobstate.Job // only the ID if the cluster has forgotten the job
 	last     bool         // it has ended, and stands for a service without replicas
+	provider string       // the ID of the container whose network it shares
 
 	started bool
 	health  container.Condition
