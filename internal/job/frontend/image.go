@@ -64,7 +64,11 @@ func resolveImage(ctx context.Context, a *jobapi.Ask) error {
 		return errs.Wrap(err, "use the image", a.Image.Ref)
 	}
 	if a.Restart && c.Format < jobapi.ImageFormat {
-		fmt.Fprintf(os.Stderr, "unum: warning: an earlier release stored %s without its volumes, health check and stop signal, and fetching them failed; try: unum image pull %[1]s\n", a.Image.Ref)
+		lacks := "labels and exposed ports"
+		if c.Format == 0 {
+			lacks = "volumes, health check and stop signal"
+		}
+		fmt.Fprintf(os.Stderr, "unum: warning: an earlier release stored %s without its %s, and fetching them failed; try: unum image pull %[1]s\n", a.Image.Ref, lacks)
 	}
 	a.Root, a.Fixed, a.Image = dir, true, jobapi.Image{}
 	return nil

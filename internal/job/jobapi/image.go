@@ -26,7 +26,7 @@ type ImageConfig struct {
 	Size       int64     `cbor:"7,keyasint"`           // bytes of the files in all layers
 	Volumes    []string  `cbor:"8,keyasint,omitempty"` // directories whose content the image expects to last
 
-	Format      int               `cbor:"9,keyasint,omitempty"`  // ImageFormat, or 0 if release 0.3 stored it without the following fields
+	Format      int               `cbor:"9,keyasint,omitempty"`  // see ImageFormat; 0 if release 0.3 stored it without the following fields
 	UserName    string            `cbor:"10,keyasint,omitempty"` // USER[:GROUP], from which User is derived
 	StopSignal  int               `cbor:"11,keyasint,omitempty"` // 0: SIGTERM
 	Healthcheck *ImageHealthcheck `cbor:"12,keyasint,omitempty"`
@@ -34,10 +34,14 @@ type ImageConfig struct {
 
 	Origin  string   `cbor:"20,keyasint,omitempty"` // "loaded" or "built"; "" for an image from a registry
 	OnBuild []string `cbor:"21,keyasint,omitempty"` // instructions for builds that start from the image
+
+	Labels  map[string]string `cbor:"173,keyasint,omitempty"`
+	Exposed []string          `cbor:"174,keyasint,omitempty"` // PORT[/PROTOCOL]
 }
 
 // ImageFormat is the version of a stored image. Version 1 has volumes, health checks, set-ID bits and capabilities.
-const ImageFormat = 1
+// Version 2 adds labels and exposed ports.
+const ImageFormat = 2
 
 // ImageHealthcheck is an image's HEALTHCHECK, with Docker's field names. Zero values mean Docker's defaults.
 type ImageHealthcheck struct {

@@ -56,7 +56,7 @@ func (Local) Resolve(ctx context.Context, req *api.PutServiceRequest) error {
 	}
 	defer f.Close()
 	c, err := jobapi.ReadImageConfig(f)
-	req.Program.Volumes = c.Volumes
+	req.Program.Volumes, req.Program.Labels, req.Program.Exposed = c.Volumes, c.Labels, c.Exposed
 	return errs.Wrap(err, "use the image", spec.Image)
 }
 

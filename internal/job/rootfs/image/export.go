@@ -67,6 +67,10 @@ func dockerConfig(c *jobapi.ImageConfig) any {
 	for _, dir := range c.Volumes {
 		o.Volumes[dir] = struct{}{}
 	}
+	o.Labels, o.ExposedPorts = c.Labels, map[string]struct{}{}
+	for _, port := range c.Exposed {
+		o.ExposedPorts[port] = struct{}{}
+	}
 	if c.StopSignal != 0 {
 		o.StopSignal = strconv.Itoa(c.StopSignal)
 	}

@@ -87,6 +87,8 @@ type configuration struct {
 		Env, Entrypoint, Cmd []string
 		User, WorkingDir     string
 		Volumes              map[string]struct{}
+		ExposedPorts         map[string]struct{}
+		Labels               map[string]string
 		StopSignal           string
 		Healthcheck          *jobapi.ImageHealthcheck
 		Shell, OnBuild       []string

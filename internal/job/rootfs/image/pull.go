@@ -235,7 +235,8 @@ func (t *tree) finishImage(work string, conf *configuration, origin string) (_ *
 		}
 	}
 	out := jobapi.ImageConfig{Entrypoint: c.Entrypoint, Cmd: c.Cmd, Env: c.Env, WorkingDir: c.WorkingDir, Size: t.bytes, Volumes: volumes,
-		Format: jobapi.ImageFormat, UserName: c.User, Healthcheck: c.Healthcheck, Shell: c.Shell, OnBuild: c.OnBuild, Origin: origin}
+		Format: jobapi.ImageFormat, UserName: c.User, Healthcheck: c.Healthcheck, Shell: c.Shell, OnBuild: c.OnBuild, Origin: origin,
+		Labels: c.Labels, Exposed: slices.Sorted(maps.Keys(c.ExposedPorts))}
 	if out.StopSignal, err = stopSignal(c.StopSignal); err != nil {
 		return nil, err
 	}
@@ -244,7 +245,7 @@ func (t *tree) finishImage(work string, conf *configuration, origin string) (_ *
 	}
 	b, err := wire.Marshal(out)
 	if err == nil && len(b) > jobapi.MaxImageConfig {
-		err = refuse(errs.TooLarge, "the image's command and environment exceed %d MiB", jobapi.MaxImageConfig>>20)
+		err = refuse(errs.TooLarge, "the image's command, environment and labels exceed %d MiB", jobapi.MaxImageConfig>>20)
 	}
 	if err != nil {
 		return nil, err
