@@ -184,7 +184,7 @@ func (x *indexer) save(b *changedBlock) {
 	} else {
 		x.s.Put(key, wire.MustMarshal(&b.blockRecord))
 	}
-	if b.References > 0 && b.lost > 0 {
+	if b.References > 1 {
 		x.records.put(&b.name, b.blockRecord)
 	} else {
 		x.records.forget(&b.name)

@@ -9,8 +9,8 @@ import (
 // maxCachedRecords bounds a RecordCache, to about 5 MB. That many blocks hold 6 GiB of small writes, or 48 GiB of large ones.
 const maxCachedRecords = 48 << 10
 
-// RecordCache keeps the index's records of the blocks that are being overwritten piece by piece, for all Machines of a
-// node. Each such overwrite changes a random record, whose lookup would read several levels of the database. The zero
+// RecordCache keeps the index's records of recently changed blocks with several references, for all Machines of a
+// node. Each random overwrite changes such a record, whose lookup would read several levels of the database. The zero
 // value is ready for use.
 type RecordCache struct {
 	mu      sync.Mutex // a leaf

@@ -34,15 +34,25 @@ func overwritePage(ino ids.Inode, page, blocks int) Op {
 	return op
 }
 
-// An overwrite reads only the extent that it replaces, once its block has been hit before.
+// An overwrite reads only the extent that it replaces, also in a block that is new or has just been surveyed.
 func TestCostOfOverwrites(t *testing.T) {
-	reads := func(blocks int) int {
-		r, ino := newImage(t, new(RecordCache))
-		r.must(overwritePage(ino, 0, imageBlocks))
-		return r.reads(Command{Session: r.session, Ops: []Op{overwritePage(ino, 1, blocks)}})
-	}
-	if one, all := reads(1), reads(imageBlocks); all-one != imageBlocks-1 {
-		t.Errorf("%d reads for one overwrite, %d for %d", one, all, imageBlocks)
+	for name, before := range map[string]func(*replica, ids.Inode){
+		"new":         func(*replica, ids.Inode) {},
+		"overwritten": func(r *replica, ino ids.Inode) { r.must(overwritePage(ino, 0, imageBlocks)) },
+		"surveyed": func(r *replica, _ ids.Inode) {
+			for i := range imageBlocks {
+				r.indexCommand(IndexCommand{Surveyed: []Survey{{Name: *numbered(i), Live: imagePages * imagePage, Changes: 1}}})
+			}
+		},
+	} {
+		reads := func(blocks int) int {
+			r, ino := newImage(t, new(RecordCache))
+			before(r, ino)
+			return r.reads(Command{Session: r.session, Ops: []Op{overwritePage(ino, 1, blocks)}})
+		}
+		if one, all := reads(1), reads(imageBlocks); all-one != imageBlocks-1 {
+			t.Errorf("%s: %d reads for one overwrite, %d for %d", name, one, all, imageBlocks)
+		}
 	}
 }
 
