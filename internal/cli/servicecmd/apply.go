@@ -31,6 +31,7 @@ file and shows what differs before it changes anything.
 A Compose file becomes an application, as with docker compose up -d --wait. Later files override earlier
 ones. A directory, by default the current one, stands for its compose.yaml and compose.override.yaml.
 Variables come from the environment and .env. Each key that is not honoured is named with its line.
+A service with the key build gets its image built on this machine, whenever its files have changed.
 
 A TOML file has services and schedules. They change in the order of the file, each once the one before is
 healthy, until the first failure. Nothing is removed.
@@ -53,7 +54,7 @@ file's directory by default.` + exitCodes,
 	var o app.Options
 	var data appfiles.Choice
 	f := cmd.Flags()
-	f.BoolVar(&o.DryRun, "dry-run", false, "only show what would change, without pulling images")
+	f.BoolVar(&o.DryRun, "dry-run", false, "only show what would change, without pulling or building images")
 	f.StringVar(&input.Name, "name", "", "Compose: the application's `NAME` (default: the key name, or the directory's name)")
 	f.StringSliceVar(&input.Profiles, "profile", nil, "Compose: also apply the services of this `PROFILE`; repeatable")
 	f.StringArrayVar(&input.EnvFiles, "env-file", nil, "Compose: read variables from `FILE` instead of .env; repeatable")
@@ -61,9 +62,15 @@ file's directory by default.` + exitCodes,
 	f.BoolVar(&o.RemoveOrphans, "remove-orphans", false, "Compose: remove the application's services that the files no longer have")
 	f.StringArrayVar(&data.Replace, "replace-data", nil, "Compose: start from your files in the relative `PATH`, and set the application's copy aside; repeatable")
 	f.BoolVar(&data.Keep, "keep-data", false, "Compose: continue with the application's copies of relative paths that you have deleted or restored")
+	f.BoolVar(&o.Pull, "pull", false, "Compose: update the images and base images from their registries; if one fails, change nothing")
+	f.BoolVar(&o.Build, "build", false, "Compose: run every build, even if its files are unchanged or its image could be pulled")
+	f.BoolVar(&o.NoBuild, "no-build", false, "Compose: build nothing, and use the stored or pulled images")
 	drafts := f.Bool("check-drafts", false, "for the console: a dry run, with a JSON object of paths and their unsaved texts on standard input")
 	f.Lookup("check-drafts").Hidden = true
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if o.Progress = cmd.ErrOrStderr(); o.Build && o.NoBuild {
+			return errs.E(errs.Invalid, "", "", "--build and --no-build exclude each other")
+		}
 		if len(args) == 0 {
 			args = []string{"."}
 		}
@@ -82,7 +89,7 @@ file's directory by default.` + exitCodes,
 			}
 			return run(func(in *invocation, _ []string) error { return in.applyApp(a, o, data) })(cmd, args)
 		}
-		if len(args) > 1 || slices.ContainsFunc([]string{"name", "profile", "env-file", "allow-unset", "remove-orphans", "replace-data", "keep-data"}, f.Changed) {
+		if len(args) > 1 || slices.ContainsFunc([]string{"name", "profile", "env-file", "allow-unset", "pull", "build", "no-build", "remove-orphans", "replace-data", "keep-data"}, f.Changed) {
 			return errs.E(errs.Invalid, "", src.name, "a TOML file takes neither further files nor the flags for Compose")
 		}
 		items, err := parseItems(src.name, src.dir, bytes.NewReader(src.text))

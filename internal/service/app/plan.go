@@ -15,6 +15,8 @@ import (
 
 // Workspace does what needs the user's rights to files. Local is that of a process which runs as the user.
 type Workspace interface {
+	// Provide builds the application's images, and pulls those that must be fresh.
+	Provide(context.Context, *compose.App, ImageOptions) error
 	// Resolve pulls the image of a request, and sets its program.
 	Resolve(context.Context, *api.PutServiceRequest) error
 	// Place checks the external volumes, and replaces the relative paths in the mounts of specs.
@@ -23,8 +25,9 @@ type Workspace interface {
 
 // Options are the choices for one apply.
 type Options struct {
-	DryRun        bool // no image is pulled, so the plan cannot be recorded
+	DryRun        bool // no image is pulled or built, so the plan cannot be recorded
 	RemoveOrphans bool // the services that the files no longer have
+	ImageOptions
 }
 
 // Plan is an application that has been checked.
@@ -44,7 +47,7 @@ type Step struct {
 	Change *api.ServiceChange // as expected, and after Record as made
 }
 
-// Plan checks an application against the cluster, and pulls its images. It takes over a.
+// Plan checks an application against the cluster, and builds and pulls its images. It takes over a.
 func (u User) Plan(ctx context.Context, a *compose.App, w Workspace, o Options) (*Plan, error) {
 	p := &Plan{Remarks: a.Remarks, user: u, workspace: w, app: a}
 	was, err := p.deployed(ctx)
@@ -64,7 +67,12 @@ func (u User) Plan(ctx context.Context, a *compose.App, w Workspace, o Options) 
 		return nil, err
 	}
 	remarks, err := p.check(ctx, orphans) // before a long download
-	if err == nil && !o.DryRun {
+	if o.DryRun {
+		remarks = append(remarks, buildRemarks(a, o.ImageOptions)...)
+	} else if err == nil {
+		if err := w.Provide(ctx, a, o.ImageOptions); err != nil {
+			return nil, err
+		}
 		for _, s := range p.Steps {
 			if err := w.Resolve(ctx, s.Request); err != nil {
 				return nil, fmt.Errorf("%s: %w", s.Where, err)

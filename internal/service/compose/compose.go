@@ -47,6 +47,7 @@ type App struct {
 type Service struct {
 	Where   string // FILE:LINE: KEY
 	Request *api.PutServiceRequest
+	ImageSource
 }
 
 // Secret is a value that must be stored before the services that use it.

@@ -73,7 +73,7 @@ func serviceKeys() rules {
 		"cap_add cap_drop privileged security_opt read_only init tty stdin_open":      honoured,
 		"cpus cpu_quota cpu_period mem_limit mem_reservation pids_limit shm_size":     honoured,
 		"container_name links expose network_mode dns dns_opt dns_search extra_hosts": honoured,
-		"sysctls tmpfs": honoured,
+		"pull_policy sysctls tmpfs": honoured,
 
 		"x-unum":          keys(rules{"hosts address labels health health_timeout patience": honoured}),
 		"depends_on":      named(rules{"condition required restart": honoured}),
@@ -83,6 +83,7 @@ func serviceKeys() rules {
 		"healthcheck":     keys(rules{"test disable interval timeout retries start_period start_interval": honoured}),
 		"volumes":         keys(mountKeys()),
 		"deploy":          keys(deployKeys()),
+		"build":           keys(buildKeys()),
 		"ports": keys(rules{
 			"target published protocol host_ip": honoured,
 			"name app_protocol":                 harmless("it only describes the port"),
@@ -94,15 +95,14 @@ func serviceKeys() rules {
 			"ipv6_address link_local_ips mac_address interface_name": refused("only the IPv4 address of an interface can be chosen"),
 		}),
 
-		"labels label_file annotations":  labels,
-		"logging attach":                 harmless("Unum keeps the output for unum app logs"),
-		"develop":                        harmless("Unum does not watch files"),
-		"domainname":                     harmless("a container has no NIS domain; put the full name in hostname"),
-		"pull_policy pull_refresh_after": harmless("an image is pulled if it is missing; unum image pull updates it", "missing"),
+		"labels label_file annotations": labels,
+		"logging attach":                harmless("Unum keeps the output for unum app logs"),
+		"develop":                       harmless("Unum does not watch files"),
+		"domainname":                    harmless("a container has no NIS domain; put the full name in hostname"),
+		"pull_refresh_after":            harmless("pull_policy decides when an image is pulled"),
 		"cgroup_parent blkio_config storage_opt cpuset cpu_shares cpu_count cpu_percent": harmless("Unum limits only CPU time, memory and processes"),
 		"memswap_limit mem_swappiness oom_kill_disable oom_score_adj":                    harmless("the node decides on swapping, and on what to kill"),
 
-		"build":                        refused("Unum does not build images; push the image to a registry, and name only that"),
 		"use_api_socket":               refused(noSocket, "false"),
 		"gpus device_cgroup_rules":     noGPUs,
 		"models":                       noModels,

@@ -35,6 +35,9 @@ func describe(a *App, err error) string {
 	}
 	for _, s := range a.Services {
 		text += strings.ReplaceAll(prototext.Format(s.Request), ":  ", ": ") // it varies on purpose
+		if s.ImageSource != (ImageSource{}) {
+			text += fmt.Sprintf("pull %d, build %+v\n", s.Pull, s.Build)
+		}
 	}
 	return text
 }
@@ -52,36 +55,36 @@ func wantAll(t *testing.T, got string, parts ...string) {
 const web = "services:\n  web:\n    image: web\n"
 
 var badFiles = map[string]string{
-	"":                                   "compose.yaml: empty",
-	"- a":                                "mapping",
-	"services: {}":                       ":1: services: there is no service",
-	"services:\n  web:\n    user: a":     `:2: service "web" has neither an image`,
-	"services:\n  web:\n    image: “a”":  `:3: services.web.image: "\u201ca\u201d"`,
-	"a: &a [*a]":                         "compose.yaml",
-	web + "    imgae: x":                 `:4: services.web.imgae: unknown key`,
-	web + "    image: x":                 `:4: `,
-	web + "\tuser: x":                    ":4: the line is indented with a tab",
-	web + "\u00a0\u00a0\u00a0\u00a0a: b": `:4: the line is indented with a no-break space`,
-	web + "    user: caf\xe9":            ":4: the line is not UTF-8",
-	web + "   user: x":                   ":4: ",
-	web + "    user:\u00a0x":             ":4: a no-break space follows",
-	"```yaml\n" + web:                    ":1: this line and the closing",
-	web + "    build: .":                 ":4: services.web.build: Unum does not build",
-	web + "    restart: sometimes":       ":4: services.web.restart: invalid restart policy",
-	web + "    cap_add: [FLY]":           ":4: services.web.cap_add: ",
-	web + "    mem_limit: much":          ":4: ",
-	web + "    ports: 80":                ":4: services.web.ports must be",
-	web + "    ports: [70000:80]":        ":4: ",
-	web + "    ports: [80:80/sctp]":      ":4: services.web.ports: the protocol sctp",
-	web + "    env_file: absent":         ":4: services.web.env_file: open /My App/absent",
-	web + "    depends_on: [db]":         `:4: service "web" depends on undefined service "db"`,
-	web + "    volumes: [vol:/v]":        `:4: service "web" refers to undefined volume vol`,
-	web + "    volumes: ['C:\\a:/a']":    ":4: services.web.volumes: cannot resolve",
-	web + "    x-unum: {host: a.org}":    `:4: services.web.x-unum.host: unknown key`,
-	web + "    x-unum: {hosts: {a: b}}":  `:4: services.web.x-unum.hosts: want a list`,
-	web + "    x-unum: {patience: 5}":    `:4: services.web.x-unum.patience: want a time`,
-	web + "x-unum: {}":                   ":4: x-unum: this key belongs",
-	web + "  WEB: {image: x}":            "also called myapp-web",
+	"":                                    "compose.yaml: empty",
+	"- a":                                 "mapping",
+	"services: {}":                        ":1: services: there is no service",
+	"services:\n  web:\n    user: a":      `:2: service "web" has neither an image`,
+	"services:\n  web:\n    image: “a”":   `:3: services.web.image: "\u201ca\u201d"`,
+	"a: &a [*a]":                          "compose.yaml",
+	web + "    imgae: x":                  `:4: services.web.imgae: unknown key`,
+	web + "    image: x":                  `:4: `,
+	web + "\tuser: x":                     ":4: the line is indented with a tab",
+	web + "\u00a0\u00a0\u00a0\u00a0a: b":  `:4: the line is indented with a no-break space`,
+	web + "    user: caf\xe9":             ":4: the line is not UTF-8",
+	web + "   user: x":                    ":4: ",
+	web + "    user:\u00a0x":              ":4: a no-break space follows",
+	"```yaml\n" + web:                     ":1: this line and the closing",
+	web + "    build: {privileged: true}": ":4: services.web.build.privileged: a build has no",
+	web + "    restart: sometimes":        ":4: services.web.restart: invalid restart policy",
+	web + "    cap_add: [FLY]":            ":4: services.web.cap_add: ",
+	web + "    mem_limit: much":           ":4: ",
+	web + "    ports: 80":                 ":4: services.web.ports must be",
+	web + "    ports: [70000:80]":         ":4: ",
+	web + "    ports: [80:80/sctp]":       ":4: services.web.ports: the protocol sctp",
+	web + "    env_file: absent":          ":4: services.web.env_file: open /My App/absent",
+	web + "    depends_on: [db]":          `:4: service "web" depends on undefined service "db"`,
+	web + "    volumes: [vol:/v]":         `:4: service "web" refers to undefined volume vol`,
+	web + "    volumes: ['C:\\a:/a']":     ":4: services.web.volumes: cannot resolve",
+	web + "    x-unum: {host: a.org}":     `:4: services.web.x-unum.host: unknown key`,
+	web + "    x-unum: {hosts: {a: b}}":   `:4: services.web.x-unum.hosts: want a list`,
+	web + "    x-unum: {patience: 5}":     `:4: services.web.x-unum.patience: want a time`,
+	web + "x-unum: {}":                    ":4: x-unum: this key belongs",
+	web + "  WEB: {image: x}":             "also called myapp-web",
 
 	web + "    user: $WHO":               ":4: services.web.user: the variable WHO is not set",
 	web + "    user: ${A:-a}:${WHO}":     ":4: services.web.user: the variable WHO is not set",
@@ -149,7 +152,7 @@ func TestFilesAsPeopleSaveThem(t *testing.T) {
 func TestVariablesOverridesAndProfiles(t *testing.T) {
 	in := files{".env": "A=file\nB=file\nC=${A}+${B}\nCOMPOSE_PROJECT_NAME=2_shop",
 		"docker-compose.yml": web + "    environment: [A, B, C, UNSET, 'D=$$X${X:-}${X:+$X}${A:-$X}', E=1]\n    ports: [80:80]\n" +
-			"  extra: {image: x, profiles: [more]}\n  dev: {build: ., user: $WHO, profiles: [dev]}",
+			"  extra: {image: x, profiles: [more]}\n  dev: {build: {ssh: [default]}, user: $WHO, profiles: [dev]}",
 		"docker-compose.override.yml": "services: {web: {environment: {E: 2}, ports: !override [81:80]}}"}.input()
 	in.Env["A"] = "shell"
 	wantAll(t, describe(Load(t.Context(), in)), `name: "app-2-shop-web"`, `"A=shell"`, `"B=file"`, `"C=shell+file"`, "!UNSET", `"D=$Xshell"`, `"E=2"`,

@@ -61,7 +61,7 @@ func (r *reader) addService(config types.ServiceConfig) {
 		s.container, s.health, s.network, s.ports, s.mounts, s.files, s.extension} {
 		step()
 	}
-	r.app.Services, r.app.Source.Services = append(r.app.Services, Service{s.key.String(), req}), append(r.app.Source.Services, req.Name)
+	r.app.Services, r.app.Source.Services = append(r.app.Services, Service{s.key.String(), req, s.imageSource()}), append(r.app.Source.Services, req.Name)
 }
 
 func (s *service) program() {
@@ -71,9 +71,6 @@ func (s *service) program() {
 	}
 	if _, err := reference.ParseNormalizedNamed(s.Image); err != nil && s.Image != "" {
 		s.at("image").refuse("%+q: %v", s.Image, err)
-	}
-	if s.PullPolicy == types.PullPolicyNever || s.PullPolicy == types.PullPolicyBuild {
-		s.at("pull_policy").refuse("Unum cannot use Docker's local images, and might pull a stranger's image of that name")
 	}
 	if s.WorkingDir != "" && !path.IsAbs(s.WorkingDir) {
 		s.at("working_dir").refuse("want an absolute path")

@@ -1,0 +1,135 @@
+package app
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"runtime"
+	"slices"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/printable"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/job/imagebuild"
+	"github.com/unum-os/unum/internal/job/rootfs/image"
+	"github.com/unum-os/unum/internal/job/rootfs/userstore"
+	"github.com/unum-os/unum/internal/service/compose"
+)
+
+// ImageOptions are the choices of one apply about images.
+type ImageOptions struct {
+	Pull     bool      // ask the registries about all images and base images, and fail if one does not answer
+	Build    bool      // build every image that has a build, even if it is unchanged or could be pulled
+	NoBuild  bool      // build none
+	Progress io.Writer // for pulls and builds
+}
+
+// Provide implements Workspace. The built images get their names last, so that a failure leaves all of them unused.
+func (Local) Provide(ctx context.Context, a *compose.App, o ImageOptions) error {
+	if !o.Pull && !slices.ContainsFunc(a.Services, func(s compose.Service) bool { return s.ImageSource != compose.ImageSource{} }) {
+		return nil // Resolve pulls what is missing
+	}
+	dir, err := userstore.Dir(ctx)
+	if err != nil {
+		return err
+	}
+	p := provider{ImageOptions: o, builder: &imagebuild.Builder{Output: o.Progress, Force: o.Build}}
+	for _, builds := range []bool{true, false} { // a service may run the image that another builds
+		for _, s := range a.Services {
+			if (s.Build != nil) != builds {
+				continue
+			}
+			if err := p.provide(ctx, &userstore.Store{Dir: dir, Processor: processorOf(s), Progress: o.Progress}, s); err != nil {
+				return fmt.Errorf("%s: %w\nno service has been changed", s.Where, err)
+			}
+		}
+	}
+	return p.builder.Publish(ctx)
+}
+
+func processorOf(s compose.Service) string {
+	for _, processor := range []string{"amd64", "arm64"} {
+		if slices.Contains(s.Request.Spec.Labels, jobstate.LabelProcessor+"="+processor) {
+			return processor
+		}
+	}
+	return runtime.GOARCH
+}
+
+type provider struct {
+	ImageOptions
+	builder *imagebuild.Builder
+}
+
+// provide makes sure that the store has a service's image, or will have it after Publish.
+func (p provider) provide(ctx context.Context, store *userstore.Store, s compose.Service) error {
+	name := s.Request.Spec.Image
+	stored := store.Find(name)
+	switch built := stored != "" && image.Origin(stored) == image.Built; {
+	case p.builder.Has(name) && store.Processor == runtime.GOARCH:
+		return nil
+	case s.Build == nil, p.NoBuild:
+		return p.fetch(ctx, store, s)
+	case p.Build, s.Pull == compose.PullBuild, built && s.Pull != compose.PullAlways, stored == "" && s.Pull == compose.PullNever:
+	case stored == "", built:
+		_, err := store.Pull(ctx, name)
+		if err == nil || ctx.Err() != nil {
+			return err
+		}
+		store.Say("%s; using build instead", errs.Line(err))
+	default:
+		store.Say("%s is not built, because you have pulled or loaded it; --build builds it", name)
+		return p.fetch(ctx, store, s)
+	}
+	spec := *s.Build
+	if p.builder.Store = store; p.Pull {
+		spec.Bases = userstore.Fresh
+	}
+	_, err := p.builder.Build(ctx, &spec, name)
+	return err
+}
+
+// fetch gets an image without building it.
+func (p provider) fetch(ctx context.Context, store *userstore.Store, s compose.Service) error {
+	name, freshness := s.Request.Spec.Image, userstore.Stored
+	switch {
+	case s.Pull == compose.PullNever, s.Pull == compose.PullBuild:
+		if store.Find(name) == "" {
+			return errs.E(errs.NotFound, "", "", "you have no image %s for linux/%s, and the file does not allow pulling it", name, store.Processor).
+				WithRemedy("unum image build, or unum image load")
+		}
+		return nil
+	case p.Pull:
+		freshness = userstore.Fresh
+	case s.Pull == compose.PullAlways:
+		freshness = userstore.FreshIfOnline
+	}
+	_, err := store.Get(ctx, name, freshness)
+	return err
+}
+
+// buildRemarks says, for a dry run, what would become of each build.
+func buildRemarks(a *compose.App, o ImageOptions) (remarks []string) {
+	for _, s := range a.Services {
+		if s.Build == nil || o.NoBuild {
+			continue
+		}
+		pulled, err := !o.Build && s.Pull != compose.PullBuild, s.Build.Check()
+		if _, missing := imagebuild.Find(); err == nil {
+			err = missing
+		}
+		var text string
+		switch {
+		case err != nil && pulled:
+			text = "the image must be stored or pulled, because a build would fail: " + errs.Line(err)
+		case err != nil:
+			text = "the build would fail: " + errs.Line(err)
+		case pulled:
+			text = "unless the image is pulled or loaded, it would be built, and again whenever its files change"
+		default:
+			text = "the image would be built if its files have changed"
+		}
+		remarks = append(remarks, s.Where+": "+printable.String(text))
+	}
+	return remarks
+}
