@@ -85,12 +85,13 @@ func runAsJob(ctx context.Context, o *order, output io.Writer) (string, error) {
 		return "", err
 	}
 	defer call.Close()
+	defer func() { call.Streams.Close() }() // Next may replace them
 	defer context.AfterFunc(ctx, call.Close)()
 	var result strings.Builder
 	var streams sync.WaitGroup
 	ev, err := call.Next()
 	if rings := call.Streams.Rings; err == nil && !ev.Ended {
-		go rings[0].Fill(bytes.NewReader(input)) // the job reports a failure
+		streams.Go(func() { rings[0].Fill(bytes.NewReader(input)) }) // the job reports a failure
 		streams.Go(func() { rings[1].Drain(&result) })
 		streams.Go(func() { rings[2].Drain(output) })
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/job/driver/runc"
+	"github.com/unum-os/unum/internal/job/imagebuild"
 )
 
 const withoutRunc = "Compose applications and unum service exec do not run on this node; other services run without their image's health check and stop signal"
@@ -19,7 +20,8 @@ func (m *Machine) containers(context.Context) []Finding {
 	} else if err := runc.CheckDisk(m.Dir); runtime.OK && err != nil {
 		runtime.OK, runtime.Text, runtime.Remedy = false, errs.Line(err), "keep the data directory on ext4, XFS or Btrfs"
 	}
-	return []Finding{runtime, program("tini", "containers that ask for an init do not run on this node", runc.FindInit)}
+	return []Finding{runtime, program("tini", "containers that ask for an init do not run on this node", runc.FindInit),
+		program("buildah", "images cannot be built on this machine", imagebuild.Find)}
 }
 
 // program looks for the program of a Debian package, whose name is the finding's code.
