@@ -24,10 +24,8 @@ func named(below rules) rule                   { return keys(rules{"*": keys(bel
 func harmless(why string, same ...string) rule { return rule{why: "has no effect: " + why, same: same} }
 func refused(why string, same ...string) rule  { return rule{why: why, refused: true, same: same} }
 
-const noSocket = "there is no Docker daemon for a container to control"
-
 var (
-	labels   = harmless("nothing reads labels; x-unum.hosts routes a host name")
+	labels   = harmless("Unum keeps only a service's own labels")
 	noModels = refused("Docker's model runner is not available")
 	noGPUs   = refused("device requests are not supported; list the device files under devices")
 )
@@ -73,7 +71,7 @@ func serviceKeys() rules {
 		"cap_add cap_drop privileged security_opt read_only init tty stdin_open":      honoured,
 		"cpus cpu_quota cpu_period mem_limit mem_reservation pids_limit shm_size":     honoured,
 		"container_name links expose network_mode dns dns_opt dns_search extra_hosts": honoured,
-		"pull_policy sysctls tmpfs": honoured,
+		"pull_policy sysctls tmpfs labels label_file use_api_socket":                  honoured,
 
 		"x-unum":          keys(rules{"hosts address labels health health_timeout patience": honoured}),
 		"depends_on":      named(rules{"condition required restart": honoured}),
@@ -95,15 +93,14 @@ func serviceKeys() rules {
 			"ipv6_address link_local_ips mac_address interface_name": refused("only the IPv4 address of an interface can be chosen"),
 		}),
 
-		"labels label_file annotations": labels,
-		"logging attach":                harmless("Unum keeps the output for unum app logs"),
-		"develop":                       harmless("Unum does not watch files"),
-		"domainname":                    harmless("a container has no NIS domain; put the full name in hostname"),
-		"pull_refresh_after":            harmless("pull_policy decides when an image is pulled"),
+		"annotations":        labels,
+		"logging attach":     harmless("Unum keeps the output for unum app logs"),
+		"develop":            harmless("Unum does not watch files"),
+		"domainname":         harmless("a container has no NIS domain; put the full name in hostname"),
+		"pull_refresh_after": harmless("pull_policy decides when an image is pulled"),
 		"cgroup_parent blkio_config storage_opt cpuset cpu_shares cpu_count cpu_percent": harmless("Unum limits only CPU time, memory and processes"),
 		"memswap_limit mem_swappiness oom_kill_disable oom_score_adj":                    harmless("the node decides on swapping, and on what to kill"),
 
-		"use_api_socket":               refused(noSocket, "false"),
 		"gpus device_cgroup_rules":     noGPUs,
 		"models":                       noModels,
 		"provider":                     refused("providers are not supported"),

@@ -98,7 +98,6 @@ var badFiles = map[string]string{
 	web + "    depends_on: [x]\n  x: {image: x, depends_on: [web]}":                                              ":4: dependency cycle detected: web -> x -> web",
 	web + "    ports: [80:80]\n  x: {image: x, ports: [80:81]}":                                                  ":5: services.x.ports: port 80 is already given to service web",
 	web + "    x-unum: &h {hosts: a.org}\n  x: {image: x, x-unum: *h}":                                           "host a.org is already given to service web",
-	web + "    volumes:\n    - /var/run/docker.sock:/s\n    - /a:/a":                                             ":5: services.web.volumes: there is no Docker daemon",
 	web + "    secrets: [s]\nsecrets: {s: {environment: S}}":                                                     ":5: secrets.s.environment: the variable S is not set",
 	web + "    extends: x\n  x: {image: x, profiles: [p]}\n  y: {network_mode: 'container:a', image: y}":         ":6: services.y.network_mode: ",
 	"x-base: &base\n  pid: host\n" + web + "    <<: *base":                                                       ":2: services.web.pid: ",
@@ -117,13 +116,13 @@ func TestBadFiles(t *testing.T) {
 }
 
 func TestRemarks(t *testing.T) {
-	in := files{"compose.yaml": web + "    labels: [a=b]\n    user: $WHO\n    ports: [80]\n    runtime: runc\n    x-other: 1", "compose.override.yml": ""}.input()
+	in := files{"compose.yaml": web + "    annotations: [a=b]\n    user: $WHO\n    ports: [80]\n    runtime: runc\n    x-other: 1", "compose.override.yml": ""}.input()
 	in.AllowUnset, in.Files = true, []string{"compose.yaml"}
 	a, err := Load(t.Context(), in)
 	if err != nil {
 		t.Fatal(err)
 	}
-	wantAll(t, strings.Join(a.Remarks, "\n"), "compose.override.yml: not read", "compose.yaml:4: services.web.labels: has no effect",
+	wantAll(t, strings.Join(a.Remarks, "\n"), "compose.override.yml: not read", "compose.yaml:4: services.web.annotations: has no effect",
 		":5: services.web.user: the variable WHO", ":6: services.web.ports: port 80 is open only", "!:7:", ":8: services.web.x-other")
 }
 

@@ -40,13 +40,15 @@ func (s *service) mounts() {
 func (s *service) mount(k key, m jobstate.Mount) {
 	if m.Kind == jobstate.BindMount {
 		switch m.Source = s.r.expandHome(m.Source); {
-		case slices.Contains([]string{"docker.sock", "podman.sock"}, path.Base(m.Source)), path.Base(m.Target) == "docker.sock":
-			k.refuse(noSocket)
+		case isEngineSocket(m):
+			s.engineSocket(k, m.Target)
+			return
 		case m.Source == "", m.Source[0] == '~', strings.Contains(m.Source, `\`), strings.Index(m.Source, ":/") == 1:
 			k.refuse("cannot resolve the path %q; want a Linux path", m.Source)
 		case !path.IsAbs(m.Source):
 			m.Source = "./" + path.Clean(m.Source)
 		}
+		remarkOnDockerFiles(k, m.Source)
 	}
 	_, err := mounts.Parse(m.String())
 	k.check(err)

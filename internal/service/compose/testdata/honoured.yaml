@@ -16,6 +16,9 @@ services:
     group_add: [audio]
     hostname: www
     container_name: Front_End
+    labels: [A=inline]
+    label_file: [raw.env]
+    use_api_socket: true
     cap_add: [NET_ADMIN]
     cap_drop: [MKNOD]
     privileged: true
