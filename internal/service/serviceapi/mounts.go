@@ -45,7 +45,7 @@ func (sv *Server) setMounts(ctx context.Context, s *servicestate.Service, v *ser
 		switch {
 		case slices.Contains(given, m), slices.Contains(old.Mounts, m):
 		case wanted > 1:
-			remarks = append(remarks, fmt.Sprintf("each replica of %s has its own %s, which is lost when it restarts; mount a named volume to share and keep it", s.Name, m.Target))
+			remarks = append(remarks, fmt.Sprintf("each replica of %s has its own %s, which is lost in a failover or an update; mount a named volume to share and keep it", s.Name, m.Target))
 			return true
 		default:
 			remarks = append(remarks, fmt.Sprintf("%s keeps %s in %s/%s", s.Name, m.Target, store, m.Source))
