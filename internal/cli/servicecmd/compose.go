@@ -71,7 +71,7 @@ func (in *invocation) awaitApp(name string, steps []app.Step) error {
 	}
 	for _, s := range a.Services { // one may have failed while a later one started
 		applied := slices.Contains(a.Source.GetServices(), s.Name)
-		if applied && !slices.Contains(failed, s.Name) && slices.Contains([]string{"exited", "failed", "degraded"}, s.State) {
+		if applied && !slices.Contains(failed, s.Name) && slices.Contains([]string{"exited", "failed", "unhealthy", "degraded"}, s.State) {
 			printf(in.errOut, "unum: service %s is now %s\n", s.Name, s.State)
 			failed = append(failed, s.Name)
 		}
@@ -103,10 +103,10 @@ func (in *invocation) awaitStep(step app.Step, toEnd bool, failed []string) (ok 
 		switch {
 		case s.Version != change.Version:
 			return true
-		case s.State == "running":
+		case s.State == "running", s.State == "unhealthy": // a migration often has the image of a server, with its health check
 			return !toEnd
 		case s.AwaitsDependency:
-			return doomed && s.Healthy == 0 // otherwise it is about to be rolled back
+			return doomed && s.Healthy == 0 || in.awaitsUnhealthy(s, nil) // otherwise it is about to be rolled back
 		}
 		failures := s.Failure.GetCount() - change.Failures
 		return atRest(s) || failures > rollout.ToleratedCrashes || failures > 0 && time.Since(began) > s.Spec.HealthTimeout.AsDuration()

@@ -47,6 +47,8 @@ func (in *invocation) conclude(s *api.Service, change *api.ServiceChange) error 
 			printf(in.errOut, "unum: warning: %s\n", problem)
 		}
 		return nil
+	case s.Version == change.Version && s.State == "unhealthy":
+		in.reportUnhealthy(s)
 	case s.Failure.GetCount() != change.Failures:
 		in.reportFailure(s, change.Version)
 	case s.Version != change.Version:
@@ -62,7 +64,7 @@ func reached(s *api.Service) bool {
 }
 
 func atRest(s *api.Service) bool {
-	return slices.Contains([]string{"running", "completed", "exited", "stopped", "removing"}, s.State)
+	return slices.Contains([]string{"running", "unhealthy", "completed", "exited", "stopped", "removing"}, s.State)
 }
 
 // settle waits until a service is at rest, has another version, or has had another failure. The update of an
@@ -70,7 +72,7 @@ func atRest(s *api.Service) bool {
 func (in *invocation) settle(name string, version, failures uint64) (*api.Service, error) {
 	return in.watch(name, func(s *api.Service) bool {
 		retries := s.Spec.GetApp() != nil && s.State == "updating"
-		return atRest(s) || s.Version != version || s.Failure.GetCount() != failures && !retries
+		return atRest(s) || in.awaitsUnhealthy(s, nil) || s.Version != version || s.Failure.GetCount() != failures && !retries
 	})
 }
 
@@ -115,7 +117,7 @@ func (in *invocation) watch(name string, done func(*api.Service) bool) (*api.Ser
 			}
 		}
 		for _, r := range s.GetReplicas() {
-			if event := replicaName(r.Job, r.Node, r.Version) + " is " + r.State; r.State == "waiting" && r.Why != "" {
+			if event := replicaName(r.Job, r.Node, r.Version) + " is " + r.State; (r.State == "waiting" || r.State == "unhealthy") && r.Why != "" {
 				show(event, r.Why)
 			} else if r.State != "waiting" && r.State != "healthy" {
 				show(event, "")
@@ -124,7 +126,7 @@ func (in *invocation) watch(name string, done func(*api.Service) bool) (*api.Ser
 		if s.GetWaiting() != "" {
 			show("waiting", s.Waiting)
 		}
-		if s.GetState() == "running" { // the caller waits for its end, which may take any time
+		if s.GetState() == "running" || s.GetState() == "unhealthy" { // the caller waits for its end, which may take any time
 			progress = time.Now()
 		}
 		if time.Since(progress) > patience {

@@ -73,7 +73,7 @@ func (a *App) State() string {
 	case has("exited"):
 		return "failed"
 	}
-	for _, state := range []string{"failed", "degraded", "starting", "updating", "stopping", "running", "completed"} {
+	for _, state := range []string{"failed", "unhealthy", "degraded", "starting", "updating", "stopping", "running", "completed"} {
 		if has(state) {
 			return state
 		}

@@ -5,18 +5,14 @@ import (
 	"fmt"
 	"math"
 	"strings"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/service/serviceapi"
+	"github.com/unum-os/unum/internal/service/servicestate"
 )
-
-// slowStart is the default health timeout. Many images install themselves or convert their data when they start, and
-// Docker waits without limit.
-const slowStart = 10 * time.Minute
 
 // option adds the container options of one key, so that a mistake is reported at that key.
 func (s *service) option(k key, part *api.ContainerOptions) {
@@ -51,7 +47,7 @@ func (s *service) hostname() string {
 }
 
 func (s *service) health() {
-	s.spec.HealthTimeout = durationpb.New(slowStart)
+	s.spec.HealthTimeout = durationpb.New(servicestate.AppHealthTimeout)
 	h := s.HealthCheck
 	if h == nil {
 		return

@@ -4,12 +4,14 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/compose-spec/compose-go/v2/loader"
 	"github.com/compose-spec/compose-go/v2/types"
 
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/service/https/hostname"
+	"github.com/unum-os/unum/internal/service/servicestate"
 )
 
 // extension applies x-unum, which has the settings of a service that Compose lacks.
@@ -33,6 +35,9 @@ func (s *service) extension() {
 	read("hosts", "a list of host names", &hosts)
 	read("labels", "a mapping of node labels", &labels)
 	if read("health_timeout", "a time such as 5m", &d) {
+		if time.Duration(d) == servicestate.AppHealthTimeout { // exactly that value would keep an unhealthy container
+			d += types.Duration(time.Second)
+		}
 		s.spec.HealthTimeout = duration(&d)
 	}
 	if read("patience", "a time such as 5m", &d) {

@@ -13,6 +13,9 @@ func reportDegraded(r health.Report, all []Summary) {
 		case !s.Degraded:
 		case s.VM:
 			r.AddWithRemedy(health.ServiceDegraded, "service "+s.Name, "unum vm list", "virtual machine %s should run, but does not", s.Name)
+		case s.Unhealthy > 0:
+			r.AddWithRemedy(health.ServiceDegraded, "service "+s.Name, "unum service list "+s.Name, "service %s has %d of %d healthy replicas, and the health check of %d keeps failing",
+				s.Name, s.Ready, s.Wanted, s.Unhealthy)
 		default:
 			r.AddWithRemedy(health.ServiceDegraded, "service "+s.Name, "unum service list "+s.Name, "service %s has %d of %d replicas", s.Name, s.Ready, s.Wanted)
 		}

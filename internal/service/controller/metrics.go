@@ -15,7 +15,9 @@ type Summary struct {
 	VM     bool
 	Wanted int
 	Ready  int // replicas that run and have been healthy
-	// Degraded says that replicas are missing, and that a start or an update in good order does not explain it.
+	// Unhealthy counts the replicas that run, but whose health check keeps failing. They are not Ready.
+	Unhealthy int
+	// Degraded says that replicas are missing or unhealthy, and that a start or an update in good order does not explain it.
 	Degraded bool
 }
 
@@ -34,11 +36,13 @@ func (c *Controller) Summaries() (out []Summary) {
 			case r.Retiring, o.Condition == rollout.Ended:
 			case o.Condition == rollout.Waiting:
 				waits = true
+			case r.Unhealthy:
+				sum.Unhealthy++
 			case r.Ready:
 				sum.Ready++
 			}
 		}
-		sum.Degraded = sum.Ready < sum.Wanted && (waits && s.Current.Proven || s.Crashes > 0 || s.Blocked != "" || s.Current.Failed)
+		sum.Degraded = sum.Ready < sum.Wanted && (sum.Unhealthy > 0 || waits && s.Current.Proven || s.Crashes > 0 || s.Blocked != "" || s.Current.Failed)
 		out = append(out, sum)
 	}
 	return out

@@ -113,7 +113,7 @@ func (c *Controller) addHealth(ctx context.Context, all []*Status) {
 					o.Condition, o.Why = rollout.Healthy, ""
 				} else if err == nil {
 					o.Condition, o.Why = rollout.Unhealthy, cmp.Or(health[job].Why, "it has not been checked yet")
-					o.Starting = health[job].Starting
+					o.Starting, o.Failing = health[job].Starting, health[job].Failing
 				}
 			}
 			if o.Condition == rollout.Unknown && c.cfg.Restarting(o.Node) { // that time must not count against a new replica

@@ -17,7 +17,7 @@ type verdict uint8
 const (
 	met     verdict = iota
 	pending         // it is on its way
-	absent          // it does not exist, or is stopped
+	absent          // it does not exist, is stopped, or stays unhealthy
 	broken
 )
 
@@ -68,6 +68,8 @@ func (s step) judgeDependency(d servicestate.Dependency, serving bool) (verdict,
 		return broken, "has failed"
 	case p.meets(d.Condition):
 		return met, ""
+	case d.Condition == servicestate.Healthy && StaysUnhealthy(p.Service): // it may yet recover
+		return absent, "is unhealthy"
 	case p.Current.Run.Failed, p.Current.Failed && !p.retrying():
 		return broken, "has failed"
 	case d.Condition != servicestate.Completed && p.Needed() == 0:

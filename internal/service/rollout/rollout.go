@@ -63,6 +63,7 @@ type Observation struct {
 	Clean     bool   // it has exited with code 0
 	Crashed   bool   // it has exited otherwise, and neither a user's signal nor a limit has ended it
 	Starting  bool   // it is unhealthy, but its container still has time to start, or its node's daemon is restarting
+	Failing   bool   // its container's health command has used up its retries
 	Silent    bool   // its node is down or cut off
 	Move      bool   // it should leave its node, and another could take it
 
@@ -151,7 +152,7 @@ func (p *Planner) Step(service *servicestate.Service, in Inputs) Plan {
 	if !start {
 		s.Blocked = ""
 	}
-	if current, outgoing := s.split(); wanted > 0 && len(outgoing) == 0 && s.good(current) == wanted {
+	if current, outgoing := s.split(); wanted > 0 && len(outgoing) == 0 && s.accepted(current) == wanted {
 		s.Current.Proven, s.Current.Failed = true, false
 		if stable {
 			s.Crashes = 0
@@ -222,6 +223,7 @@ func (p *Planner) judge(s step) (stable bool, excused []Excuse) {
 func (s step) judgeReplica(r *servicestate.Replica, o Observation, lasted time.Duration) {
 	limit := cmp.Or(s.VersionOf(r), &s.Current).HealthTimeout
 	r.Replace = r.Replace || o.Move
+	s.noteHealth(r, lasted, limit)
 	switch {
 	case o.Condition == Healthy:
 		r.Ready = r.Ready || lasted >= MinHealthy
@@ -233,6 +235,8 @@ func (s step) judgeReplica(r *servicestate.Replica, o Observation, lasted time.D
 		s.fail(r, o.Why+"; a service's command must stay in the foreground")
 	case o.Condition >= Ended:
 		s.fail(r, o.Why)
+	case s.keeps(r):
+		r.Ready = r.Ready || r.Unhealthy
 	case lasted < limit:
 	case o.Condition == Unhealthy:
 		s.abandon(r)
@@ -284,7 +288,7 @@ func (s step) converge(wanted int) (start bool) {
 	if !surge || s.Blocked != "" && !slices.ContainsFunc(s.Replicas, func(r servicestate.Replica) bool { return r.Retiring }) {
 		floor--
 	}
-	for _, outgoing = s.split(); len(outgoing) > 0 && s.good(current)+len(outgoing) > floor; _, outgoing = s.split() {
+	for _, outgoing = s.split(); len(outgoing) > 0 && s.accepted(current)+len(outgoing) > floor; _, outgoing = s.split() {
 		s.leastUseful(outgoing).Retiring = true
 	}
 	if s.stopOtherWriters() || s.unplaced(current) >= maxUnplaced {

@@ -94,7 +94,7 @@ func (sv *Server) describe(s *controller.Status, private bool) *api.Service {
 	}
 	for _, r := range s.Replicas {
 		o := s.Observed[r.Job]
-		replica := &api.ServiceReplica{Job: uint64(r.Job), Node: uint64(o.Node), Version: r.Version, State: replicaState(&r, o.Condition), Why: why(o.Why)}
+		replica := &api.ServiceReplica{Job: uint64(r.Job), Node: uint64(o.Node), Version: r.Version, State: replicaState(&r, o), Why: why(o.Why)}
 		if r.Retiring && o.Condition != rollout.Ended {
 			replica.Why = ""
 		}
@@ -128,15 +128,15 @@ func waiting(s *controller.Status) string {
 	return ""
 }
 
-func replicaState(r *servicestate.Replica, c rollout.Condition) string {
-	switch {
+func replicaState(r *servicestate.Replica, o rollout.Observation) string {
+	switch c := o.Condition; {
 	case r.Retiring, c >= rollout.Ended:
 		return "stopping"
 	case c == rollout.Waiting:
 		return "waiting"
 	case c == rollout.Unknown:
 		return "unknown"
-	case !r.Ready:
+	case !r.Ready && !r.Unhealthy && !o.Failing:
 		return "starting"
 	case c == rollout.Healthy:
 		return "healthy"
@@ -162,6 +162,10 @@ func serviceState(s *controller.Status, healthy uint32) string {
 		return "running"
 	case s.Current.Failed:
 		return "failed"
+	case rollout.StaysUnhealthy(s.Service):
+		return "unhealthy"
+	case healthy < s.Wanted && rollout.HasUnhealthy(s.Service):
+		return "degraded"
 	case !s.Current.Proven && s.Latest == 1, s.Awaits != "" && healthy == 0:
 		return "starting"
 	case !s.Current.Proven, healthy >= s.Wanted:
