@@ -84,7 +84,7 @@ func applyApp(r *request) (any, error) {
 
 func (r *request) applyArgs(source appSource) []string {
 	args := []string{"apply", "--name=" + r.name()}
-	for _, flag := range []string{"remove-orphans", "allow-unset"} {
+	for _, flag := range []string{"remove-orphans", "allow-unset", "pull"} {
 		if r.query.Get(flag) == "true" {
 			args = append(args, "--"+flag)
 		}

@@ -83,6 +83,10 @@ func TestOtherAddressesUseTLS(t *testing.T) {
 			t.Errorf("host %s: status %d", host, resp.StatusCode)
 		}
 	}
+	var session struct{ Token string }
+	v.call("POST /api/login", &session)
+	v.token = session.Token
+	v.terminal()
 	v.base = strings.Replace(v.base, "https", "http", 1)
 	v.want(http.StatusBadRequest, "POST /api/login", "")
 }

@@ -23,6 +23,8 @@ type service struct {
 	CommandLine string `json:"command_line"`
 	Managed     bool   `json:"managed"`
 	Attachable  bool   `json:"attachable"`
+
+	ContainerLabels map[string]string `json:"container_labels,omitempty"` // only for a named service
 }
 
 // listServices returns all services, or the named one with the output of its last failure.
@@ -30,8 +32,11 @@ func listServices(r *request) (any, error) {
 	resp, err := r.client.Services.List(r.ctx, &api.ListServicesRequest{Name: r.name(), Output: r.name() != ""})
 	list := []service{}
 	for _, p := range resp.GetServices() {
-		s := service{view.ToServiceJSON(p), view.Command(p.Spec.GetCommand()), r.manages(p.Uid), r.attaches(p.Uid)}
+		s := service{view.ToServiceJSON(p), view.Command(p.Spec.GetCommand()), r.manages(p.Uid), r.attaches(p.Uid), nil}
 		s.Env = nil // no page shows it
+		if r.name() != "" {
+			s.ContainerLabels = p.Spec.GetMetadata().GetLabels()
+		}
 		list = append(list, s)
 	}
 	return list, err

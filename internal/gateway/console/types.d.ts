@@ -57,7 +57,7 @@ interface ServiceStatus {
   image?: string; secrets?: string[]; ports: string[]; hosts?: string[]; address?: string; health?: string; replicas: Replica[];
   failure?: ServiceFailure; waiting?: string; problems?: string[]; restarts: number; last_restart?: { why: string; time: string };
 }
-interface Service extends ServiceStatus { managed: boolean; attachable: boolean; command_line: string }
+interface Service extends ServiceStatus { managed: boolean; attachable: boolean; command_line: string; container_labels?: Record<string, string> }
 interface Application {
   name: string; owner: string; uid: number; mine: boolean; managed: boolean; attachable: boolean; state: string; dir?: string;
   missing?: string[]; services: Record<string, ServiceStatus>;

@@ -55,7 +55,7 @@ const terminalPath = "/api/services/web/terminal?rows=24&columns=80&command=top+
 
 func (v *visitor) dial(path, origin, token string) (page, int) {
 	v.t.Helper()
-	options := &websocket.DialOptions{HTTPHeader: http.Header{}, Subprotocols: []string{socketProtocol, tokenPrefix + token}}
+	options := &websocket.DialOptions{HTTPClient: v.client, HTTPHeader: http.Header{}, Subprotocols: []string{socketProtocol, tokenPrefix + token}}
 	if origin != "" {
 		options.HTTPHeader.Set("Origin", origin)
 	}

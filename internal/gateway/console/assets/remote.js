@@ -42,10 +42,11 @@ export function remotePage({ kind, display, controls, path, attach }) {
       } else last = message.error ? notice("error", message.error, message.remedy) : notice("info", message.text);
     });
     socket.addEventListener("close", async () => {
-      const why = last ?? await explainLoss();
       if (socket !== current) return;
       render(state, badge("disconnected", "neutral"));
-      render(report, why);
+      render(report, last ?? notice("error", "the connection was lost"));
+      const cause = await sessionProblem();
+      if (cause && socket === current) render(report, cause);
     });
   }
 
@@ -63,11 +64,11 @@ export function remotePage({ kind, display, controls, path, attach }) {
   return connect;
 }
 
-/** A page learns nothing about a WebSocket that fails, so an ordinary request finds out whether the session has ended. */
-async function explainLoss() {
+/** The end of a session just closes its WebSockets, so an ordinary request finds out whether that was the cause. */
+async function sessionProblem() {
   try {
     await get("session");
-    return notice("error", "the connection was lost");
+    return undefined;
   } catch (error) {
     return error instanceof Failure && error.status === 401 ? notice("error", error.message, "log in to the console, and reload this page") : problem(error);
   }

@@ -20,7 +20,7 @@ const terminal = new Terminal({
 });
 const fit = new FitAddon();
 const holder = h("div");
-const command = h("input", { name: "command", "aria-label": "Command", placeholder: "Command (bash or sh)", autocapitalize: "off", spellcheck: "false" });
+const command = h("input", { name: "command", "aria-label": "Command", placeholder: "Command", autocapitalize: "off", spellcheck: "false" });
 const user = h("input", { name: "user", "aria-label": "User", placeholder: "User", size: 8, autocapitalize: "off", spellcheck: "false" });
 
 /** @type {WebSocket | undefined} */

@@ -51,8 +51,8 @@ function serviceTable(a) {
 function mountTable(mounts) {
   if (mounts.length === 0) return empty("storage", "No volumes");
   return table(mounts, (m) => `${m.service} ${m.source} ${m.target}`, [
-    ["Volume or path", (m) => (m.folder ? h("a", { href: `#/files${m.folder}` }, visible(m.source)) : visible(m.source)), "grow"],
-    ["Mounted at", (m) => [visible(m.target ?? "As the image declares"), h("small", {}, `in ${visible(m.service)}${m.read_only ? ", read-only" : ""}`)], "grow"],
+    ["Volume or path", (m) => (m.folder ? h("a", { href: `#/files${m.folder}` }, visible(m.source)) : visible(m.source)), "half"],
+    ["Mounted at", (m) => [visible(m.target ?? "As the image declares"), h("small", {}, `in ${visible(m.service)}${m.read_only ? ", read-only" : ""}`)], "half"],
   ]);
 }
 

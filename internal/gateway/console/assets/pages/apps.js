@@ -64,6 +64,7 @@ function editor(url, files, signal) {
   const option = (name, label) => h("label", { class: "check" }, h("input", { type: "checkbox", name }), label);
   const controls = h("fieldset", {},
     areas.map((area, i) => [field(i === 0 ? "Compose file" : "Variables, one NAME=VALUE on each line", area), h("small", {}, visible(files[i]?.path ?? ""))]),
+    option("pull", "Update the images from their registries"),
     option("remove-orphans", "Remove the services that the file no longer has"),
     option("allow-unset", "Take undefined variables as empty"),
     h("div", { class: "actions" }, button("Check", () => apply(true)), button("Save and deploy", () => apply(false), "primary")));
@@ -73,7 +74,7 @@ function editor(url, files, signal) {
   async function apply(dryRun) {
     if (!form.reportValidity()) return;
     const chosen = new FormData(form);
-    const query = `remove-orphans=${chosen.has("remove-orphans")}&allow-unset=${chosen.has("allow-unset")}`;
+    const query = ["pull", "remove-orphans", "allow-unset"].map((flag) => `${flag}=${chosen.has(flag)}`).join("&");
     const output = h("pre", { class: "transcript" });
     const status = h("div", {}, notice("info", "checking"));
     result.replaceChildren(output, status);

@@ -67,6 +67,7 @@ export function servicePage({ signal, path }) {
       card("Replicas", [problems(s).map((text) => notice("warning", text)), replicaTable(s.replicas)], `${s.healthy} of ${s.wanted} healthy`),
       s.failure && failureCard(s.failure),
       card("Details", details(s)),
+      s.container_labels && card("Labels", labelTable(Object.entries(s.container_labels))),
     ]);
   }, (error) => {
     if (error.status === 404) render(head, heading(name));
@@ -113,6 +114,11 @@ function replicaTable(replicas) {
     ["Version", (r) => r.version, "number"],
     ["State", serviceBadge],
   ]);
+}
+
+/** @param {[string, string][]} labels */
+function labelTable(labels) {
+  return table(labels, ([key]) => key, [["Label", ([key]) => visible(key), "half"], ["Value", ([, value]) => visible(value), "half"]]);
 }
 
 /** @param {ServiceFailure} f */
