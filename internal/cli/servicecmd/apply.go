@@ -54,6 +54,7 @@ file's directory by default.` + exitCodes,
 	var o app.Options
 	var data appfiles.Choice
 	f := cmd.Flags()
+	files := f.StringArrayP("file", "f", nil, "the same as an argument `FILE`, as for docker compose; repeatable")
 	f.BoolVar(&o.DryRun, "dry-run", false, "only show what would change, without pulling or building images")
 	f.StringVar(&input.Name, "name", "", "Compose: the application's `NAME` (default: the key name, or the directory's name)")
 	f.StringSliceVar(&input.Profiles, "profile", nil, "Compose: also apply the services of this `PROFILE`; repeatable")
@@ -71,7 +72,10 @@ file's directory by default.` + exitCodes,
 		if o.Progress = cmd.ErrOrStderr(); o.Build && o.NoBuild {
 			return errs.E(errs.Invalid, "", "", "--build and --no-build exclude each other")
 		}
-		if len(args) == 0 {
+		if len(*files) > 0 && len(args) > 0 {
+			return errs.E(errs.Invalid, "", "", "name the files either all with --file or all as arguments, because their order matters")
+		}
+		if args = append(args, *files...); len(args) == 0 {
 			args = []string{"."}
 		}
 		src, err := readSource(args[0], cmd.InOrStdin())

@@ -31,6 +31,8 @@ type reader struct {
 	findings []finding
 	project  *types.Project
 	app      App
+
+	hasVariables bool // an env file has set some, so the user has not merely forgotten that file
 }
 
 // Load reads and translates an application.

@@ -126,6 +126,32 @@ func TestRemarks(t *testing.T) {
 		":5: services.web.user: the variable WHO", ":6: services.web.ports: port 80 is open only", "!:7:", ":8: services.web.x-other")
 }
 
+func TestUnsetVariables(t *testing.T) {
+	const accepted, refused = "is not set, and counts as empty", "is not set; set it in .env"
+	for _, c := range []struct{ key, env, want string }{
+		{"environment: {REGION: '${REGION}'}", "A=1", accepted},
+		{"environment: [REGION=$AREA]", "A=1", accepted},
+		{"build: {context: ., args: {TERMS: $TERMS}}", "A=1", accepted},
+		{"environment: {REGION: $REGION}", "", refused},
+		{"environment: {DATA: '${TOP}/data'}", "A=1", refused},
+		{"environment: {MYSQL_PWD: $A2}", "A=1", refused},
+		{"environment: [LOGIN=$DB_PASSWORD]", "A=1", refused},
+		{"working_dir: $TOP", "A=1", refused},
+		{"environment: {B: $B}", "A=${A:-cpu}\nB=${A}", "B=cpu"},
+		{"environment: {B: $B}", "B=${A}\nA=1", refused},
+		{"environment: {A: $A}", "A=${A}", refused},
+	} {
+		a, err := Load(t.Context(), files{"compose.yaml": web + "    " + c.key, ".env": c.env}.input())
+		got := describe(a, err)
+		if err == nil {
+			got += strings.Join(a.Remarks, "\n")
+		}
+		if !strings.Contains(got, c.want) || (err != nil) != (c.want == refused) {
+			t.Errorf("%s with %q: got %s, want %q", c.key, c.env, got, c.want)
+		}
+	}
+}
+
 func TestFilesAsPeopleSaveThem(t *testing.T) {
 	plain := files{"compose.yaml": web + "    env_file: a.env\n    user: $WHO\n    entrypoint:\n    - |-\n      é\n      two\n",
 		".env": "WHO=ana # me\n", "a.env": "export A = \"x\ny\"\n\nWHO\n"}

@@ -32,6 +32,7 @@ func (r *reader) readVariables() error {
 		}
 	}
 	r.env.Merge(fromFiles)
+	r.hasVariables = len(fromFiles) > 0
 	return nil
 }
 
@@ -65,6 +66,9 @@ func (r *reader) readEnvFile(path, format string, vars types.Mapping) error {
 			if !strings.HasPrefix(line, "#") && needs(line, name) {
 				r.undefined(entry{place: place{r.shown(path), i + 1}}, name)
 			}
+			if defines(line, name) { // as in NAME=${NAME:-default}
+				delete(unset, name)
+			}
 		}
 	}
 	return nil
@@ -90,12 +94,32 @@ func needs(text, name string) bool {
 		regexp.MustCompile(fmt.Sprintf(`\$%s\b|\$\{%[1]s\}`, regexp.QuoteMeta(name))).MatchString(text)
 }
 
+// defines reports whether a line of an env file assigns to a variable.
+func defines(line, name string) bool {
+	rest, ok := strings.CutPrefix(strings.TrimSpace(strings.TrimPrefix(strings.TrimSpace(line), "export ")), name)
+	return ok && strings.IndexAny(strings.TrimSpace(rest), "=:") == 0
+}
+
+// undefined reports the use of a variable that is not set.
 func (r *reader) undefined(e entry, name string) {
 	text := fmt.Sprintf("the variable %s is not set; set it in .env, write $$ for a dollar sign, or pass --allow-unset", name)
-	if r.in.AllowUnset {
+	allowed := r.in.AllowUnset || r.hasVariables && isOptionalSetting(e, name)
+	if allowed {
 		text = fmt.Sprintf("the variable %s is not set, and counts as empty", name)
 	}
-	r.findings = append(r.findings, finding{e.place, e.path, text, !r.in.AllowUnset})
+	r.findings = append(r.findings, finding{e.place, e.path, text, !allowed})
+}
+
+// isOptionalSetting reports whether an entry only hands a variable on to the program or its build, as in
+// REGION: ${REGION}. Many published files list every optional setting in that way. A credential is never optional, because
+// a program may accept an empty one.
+func isOptionalSetting(e entry, name string) bool {
+	setting, value := group(`^services\..*\.(?:environment|build\.args)\.(.+)`, e.path), e.value
+	if strings.HasSuffix(e.path, ".environment") || strings.HasSuffix(e.path, ".build.args") { // a list of NAME=VALUE
+		setting, value, _ = strings.Cut(e.value, "=")
+	}
+	credential := regexp.MustCompile(`(?i)pass|pwd?(\b|_)|secret|token|key|salt|auth|cred`)
+	return setting != "" && (value == "$"+name || value == "${"+name+"}") && !credential.MatchString(setting+" "+name)
 }
 
 // substitute interpolates one value. Docker takes an undefined variable as empty, which makes empty passwords and
