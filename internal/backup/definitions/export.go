@@ -253,7 +253,7 @@ func (e *exporter) object(o *state.Object) (keep bool, err error) {
 		return power.IsSettings(*o), nil
 	case state.ServiceObject:
 		s, err := servicestate.Decode(*o)
-		return err == nil && !s.Removing, err
+		return err == nil && !s.Removing && s.OneOff == "", err
 	case state.ScheduleObject:
 		var s schedulestate.Schedule
 		if err = wire.Unmarshal(o.Value, &s); s.Job != nil && s.Last.Result == schedulestate.Running {

@@ -124,7 +124,7 @@ func (r *Restore) adaptService(ctx context.Context, o *state.Object) error {
 		return err
 	}
 	s.Replicas, s.Stopped, s.Older, s.Crashes, s.Blocked = nil, nil, nil, 0, ""
-	s.Failure, s.Restarts, s.FailedJobs = servicestate.Failure{}, servicestate.Restarts{}, nil
+	s.Failure, s.Restarts, s.FailedRuns = servicestate.Failure{}, servicestate.Restarts{}, servicestate.FailedRuns{}
 	s.Layers = nil
 	if s.VM { // its earlier disks may be gone
 		s.Previous, s.Earlier = nil, nil

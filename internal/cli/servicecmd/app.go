@@ -21,7 +21,7 @@ func appCommand() *cobra.Command {
 		Long: `An application is the set of services that unum apply has made from a Compose file. Each is an ordinary
 service named APP-SERVICE, so unum service also works on it.`,
 		Example: "  unum apply compose.yaml\n  unum app list shop\n  unum service exec -it shop-db sh"}
-	cmd.AddCommand(appListCommand(), appLogsCommand(), appStartCommand(), appRestartCommand(), appStopCommand(), appRemoveCommand())
+	cmd.AddCommand(appListCommand(), appLogsCommand(), appRunCommand(), appStartCommand(), appRestartCommand(), appStopCommand(), appRemoveCommand())
 	for _, sub := range cmd.Commands() {
 		sub.ValidArgsFunction = appNames
 	}

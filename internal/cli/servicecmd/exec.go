@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 	"golang.org/x/term"
+	"google.golang.org/grpc"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
@@ -50,26 +51,34 @@ The exit code is the command's, 126 if it could not start, and 125 if Unum faile
 			*interactive = err == nil && st.Mode()&os.ModeCharDevice == 0
 			start.Tty = start.Tty && !*interactive
 		}
-		var code int
-		err := run(func(in *invocation, _ []string) (err error) {
-			code, err = in.exec(start, *interactive)
-			return err
-		})(cmd, nil)
-		if err != nil && cmd.Context().Err() == nil {
-			cmd.PrintErrln("unum:", err)
-			code = jobapi.CodeFailed
-		}
-		if code != 0 {
-			return cmdenv.Exit(code)
-		}
-		return err
+		return runForCode(cmd, func(in *invocation) (int, error) { return in.exec(in.daemon.Services.Exec, start, *interactive) })
 	}
 	return cmd
 }
 
+// runForCode is run for a subcommand that exits with the code of a command in a container.
+func runForCode(cmd *cobra.Command, f func(*invocation) (int, error)) error {
+	var code int
+	err := run(func(in *invocation, _ []string) (err error) {
+		code, err = f(in)
+		return err
+	})(cmd, nil)
+	if err != nil && cmd.Context().Err() == nil {
+		cmd.PrintErrln("unum:", err)
+		code = jobapi.CodeFailed
+	}
+	if code != 0 {
+		return cmdenv.Exit(code)
+	}
+	return err
+}
+
+// execMethod is Exec or Run of the control API.
+type execMethod func(context.Context, ...grpc.CallOption) (api.Services_ExecClient, error)
+
 // exec returns the exit code of a command in a container.
-func (in *invocation) exec(start *api.ExecStart, interactive bool) (int, error) {
-	if !utf8.ValidString(strings.Join(slices.Concat(start.Argv, start.Env, []string{start.Service, start.Dir, start.User}), " ")) {
+func (in *invocation) exec(method execMethod, start *api.ExecStart, interactive bool) (int, error) {
+	if !utf8.ValidString(strings.Join(slices.Concat(start.Argv, start.Entrypoint, start.Env, []string{start.Service, start.Dir, start.User}), " ")) {
 		return 0, errs.E(errs.Invalid, "", "", "a container's command and variables must be UTF-8")
 	}
 	if start.Tty && interactive && !term.IsTerminal(0) {
@@ -85,7 +94,7 @@ func (in *invocation) exec(start *api.ExecStart, interactive bool) (int, error) 
 	}
 	ctx, fail := context.WithCancelCause(in.ctx)
 	defer fail(nil)
-	stream, err := in.daemon.Services.Exec(ctx)
+	stream, err := method(ctx)
 	if err != nil {
 		return 0, err
 	}

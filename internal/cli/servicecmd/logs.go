@@ -18,8 +18,8 @@ import (
 
 func logsCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "logs NAME", Short: "Print the output of the replicas", Args: cobra.ExactArgs(1),
-		Long: `Print the output of the replicas and of the last one that failed, in order of time. A stopped service shows
-that of its last replicas. Each line begins with its job's ID.`,
+		Long: `Print the output of the replicas in order of time, with that of the last five that failed and of the first in a
+series of failures. A stopped service shows that of its last replicas. Each line begins with its job's ID.`,
 		Example: "  unum service logs web\n  unum service logs -f -t --tail 20 web"}
 	flags := newLogFlags(cmd)
 	cmd.RunE = run(func(in *invocation, args []string) error {

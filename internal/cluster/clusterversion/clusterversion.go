@@ -71,6 +71,8 @@ var (
 	SharedWebPorts = declare("shared-web-ports", Release05, "publishing port 80 or 443 beside host names")
 	// SharedNetworks: 0.4 would erase the setting from a service, and cannot start its replicas.
 	SharedNetworks = declare("shared-networks", Release05, "running a container in the network of another service")
+	// OneOffContainers: 0.4 would start the command without its caller, and again after a failover.
+	OneOffContainers = declare("one-off-containers", Release05, "running a one-off container of a service")
 	// PageChecksums: 0.4 refuses the segments whose records have them.
 	PageChecksums = declare("page-checksums", Release05, "storing a checksum for each page of a block")
 	// EngineAPI: 0.4 would start such a container without the socket, and erase the labels when it changes a service.

@@ -120,6 +120,7 @@ var access = map[string]rule{
 	Services_Rollback_FullMethodName: everyone,
 	Services_Remove_FullMethodName:   everyone,
 	Services_Exec_FullMethodName:     everyone,
+	Services_Run_FullMethodName:      everyone,
 	Services_Logs_FullMethodName:     everyone,
 
 	HTTPS_List_FullMethodName:     everyone, // the others check for an administrator

@@ -459,16 +459,18 @@ func (x *SecretFile) GetMode() uint32 {
 
 // ExecStart is a command to run in a replica's container.
 type ExecStart struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	Job           uint64                 `protobuf:"varint,2,opt,name=job,proto3" json:"job,omitempty"` // of the replica; 0: any that runs
-	Argv          []string               `protobuf:"bytes,3,rep,name=argv,proto3" json:"argv,omitempty"`
-	Env           []string               `protobuf:"bytes,4,rep,name=env,proto3" json:"env,omitempty"` // KEY=VALUE, in addition to the container's
-	Dir           string                 `protobuf:"bytes,5,opt,name=dir,proto3" json:"dir,omitempty"`
-	User          string                 `protobuf:"bytes,6,opt,name=user,proto3" json:"user,omitempty"`
-	Tty           bool                   `protobuf:"varint,7,opt,name=tty,proto3" json:"tty,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Service        string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	Job            uint64                 `protobuf:"varint,2,opt,name=job,proto3" json:"job,omitempty"`  // of the replica; 0: any that runs
+	Argv           []string               `protobuf:"bytes,3,rep,name=argv,proto3" json:"argv,omitempty"` // for Run: follows the entry point; empty: the service's command
+	Env            []string               `protobuf:"bytes,4,rep,name=env,proto3" json:"env,omitempty"`   // KEY=VALUE, in addition to the container's
+	Dir            string                 `protobuf:"bytes,5,opt,name=dir,proto3" json:"dir,omitempty"`
+	User           string                 `protobuf:"bytes,6,opt,name=user,proto3" json:"user,omitempty"`
+	Tty            bool                   `protobuf:"varint,7,opt,name=tty,proto3" json:"tty,omitempty"`
+	Entrypoint     []string               `protobuf:"bytes,8,rep,name=entrypoint,proto3" json:"entrypoint,omitempty"`                                // for Run: replaces the entry point and command; one empty word: none
+	NoDependencies bool                   `protobuf:"varint,9,opt,name=no_dependencies,json=noDependencies,proto3" json:"no_dependencies,omitempty"` // for Run: the container does not wait for the service's dependencies
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ExecStart) Reset() {
@@ -546,6 +548,20 @@ func (x *ExecStart) GetUser() string {
 func (x *ExecStart) GetTty() bool {
 	if x != nil {
 		return x.Tty
+	}
+	return false
+}
+
+func (x *ExecStart) GetEntrypoint() []string {
+	if x != nil {
+		return x.Entrypoint
+	}
+	return nil
+}
+
+func (x *ExecStart) GetNoDependencies() bool {
+	if x != nil {
+		return x.NoDependencies
 	}
 	return false
 }
@@ -741,7 +757,7 @@ const file_containers_proto_rawDesc = "" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12\x10\n" +
 	"\x03uid\x18\x03 \x01(\rR\x03uid\x12\x10\n" +
 	"\x03gid\x18\x04 \x01(\rR\x03gid\x12\x12\n" +
-	"\x04mode\x18\x05 \x01(\rR\x04mode\"\x95\x01\n" +
+	"\x04mode\x18\x05 \x01(\rR\x04mode\"\xde\x01\n" +
 	"\tExecStart\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x10\n" +
 	"\x03job\x18\x02 \x01(\x04R\x03job\x12\x12\n" +
@@ -749,7 +765,11 @@ const file_containers_proto_rawDesc = "" +
 	"\x03env\x18\x04 \x03(\tR\x03env\x12\x10\n" +
 	"\x03dir\x18\x05 \x01(\tR\x03dir\x12\x12\n" +
 	"\x04user\x18\x06 \x01(\tR\x04user\x12\x10\n" +
-	"\x03tty\x18\a \x01(\bR\x03tty\"\x89\x01\n" +
+	"\x03tty\x18\a \x01(\bR\x03tty\x12\x1e\n" +
+	"\n" +
+	"entrypoint\x18\b \x03(\tR\n" +
+	"entrypoint\x12'\n" +
+	"\x0fno_dependencies\x18\t \x01(\bR\x0enoDependencies\"\x89\x01\n" +
 	"\tExecInput\x12(\n" +
 	"\x05start\x18\x01 \x01(\v2\x12.unum.v1.ExecStartR\x05start\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\x12\x10\n" +

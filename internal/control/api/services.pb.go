@@ -2087,7 +2087,7 @@ const file_services_proto_rawDesc = "" +
 	"\x02fd\x18\x02 \x01(\x05R\x02fd\x12\x12\n" +
 	"\x04data\x18\x03 \x01(\fR\x04data\x12\x18\n" +
 	"\aservice\x18\x04 \x01(\tR\aservice\x12.\n" +
-	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time2\xee\x03\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time2\xa2\x04\n" +
 	"\bServices\x129\n" +
 	"\x03Put\x12\x1a.unum.v1.PutServiceRequest\x1a\x16.unum.v1.ServiceChange\x12C\n" +
 	"\x04List\x12\x1c.unum.v1.ListServicesRequest\x1a\x1d.unum.v1.ListServicesResponse\x12=\n" +
@@ -2096,7 +2096,8 @@ const file_services_proto_rawDesc = "" +
 	"\bRollback\x12\x14.unum.v1.ServiceName\x1a\x16.unum.v1.ServiceChange\x126\n" +
 	"\x06Remove\x12\x14.unum.v1.ServiceName\x1a\x16.unum.v1.ServiceChange\x12=\n" +
 	"\x04Logs\x12\x1b.unum.v1.ServiceLogsRequest\x1a\x16.unum.v1.ServiceOutput0\x01\x123\n" +
-	"\x04Exec\x12\x12.unum.v1.ExecInput\x1a\x13.unum.v1.ExecOutput(\x010\x01B2Z0github.com/unum-os/unum/internal/control/api;apib\x06proto3"
+	"\x04Exec\x12\x12.unum.v1.ExecInput\x1a\x13.unum.v1.ExecOutput(\x010\x01\x122\n" +
+	"\x03Run\x12\x12.unum.v1.ExecInput\x1a\x13.unum.v1.ExecOutput(\x010\x01B2Z0github.com/unum-os/unum/internal/control/api;apib\x06proto3"
 
 var (
 	file_services_proto_rawDescOnce sync.Once
@@ -2176,16 +2177,18 @@ var file_services_proto_depIdxs = []int32{
 	12, // 29: unum.v1.Services.Remove:input_type -> unum.v1.ServiceName
 	20, // 30: unum.v1.Services.Logs:input_type -> unum.v1.ServiceLogsRequest
 	27, // 31: unum.v1.Services.Exec:input_type -> unum.v1.ExecInput
-	11, // 32: unum.v1.Services.Put:output_type -> unum.v1.ServiceChange
-	16, // 33: unum.v1.Services.List:output_type -> unum.v1.ListServicesResponse
-	11, // 34: unum.v1.Services.Scale:output_type -> unum.v1.ServiceChange
-	11, // 35: unum.v1.Services.Start:output_type -> unum.v1.ServiceChange
-	11, // 36: unum.v1.Services.Rollback:output_type -> unum.v1.ServiceChange
-	11, // 37: unum.v1.Services.Remove:output_type -> unum.v1.ServiceChange
-	21, // 38: unum.v1.Services.Logs:output_type -> unum.v1.ServiceOutput
-	28, // 39: unum.v1.Services.Exec:output_type -> unum.v1.ExecOutput
-	32, // [32:40] is the sub-list for method output_type
-	24, // [24:32] is the sub-list for method input_type
+	27, // 32: unum.v1.Services.Run:input_type -> unum.v1.ExecInput
+	11, // 33: unum.v1.Services.Put:output_type -> unum.v1.ServiceChange
+	16, // 34: unum.v1.Services.List:output_type -> unum.v1.ListServicesResponse
+	11, // 35: unum.v1.Services.Scale:output_type -> unum.v1.ServiceChange
+	11, // 36: unum.v1.Services.Start:output_type -> unum.v1.ServiceChange
+	11, // 37: unum.v1.Services.Rollback:output_type -> unum.v1.ServiceChange
+	11, // 38: unum.v1.Services.Remove:output_type -> unum.v1.ServiceChange
+	21, // 39: unum.v1.Services.Logs:output_type -> unum.v1.ServiceOutput
+	28, // 40: unum.v1.Services.Exec:output_type -> unum.v1.ExecOutput
+	28, // 41: unum.v1.Services.Run:output_type -> unum.v1.ExecOutput
+	33, // [33:42] is the sub-list for method output_type
+	24, // [24:33] is the sub-list for method input_type
 	24, // [24:24] is the sub-list for extension type_name
 	24, // [24:24] is the sub-list for extension extendee
 	0,  // [0:24] is the sub-list for field type_name

@@ -26,6 +26,7 @@ const (
 	Services_Remove_FullMethodName   = "/unum.v1.Services/Remove"
 	Services_Logs_FullMethodName     = "/unum.v1.Services/Logs"
 	Services_Exec_FullMethodName     = "/unum.v1.Services/Exec"
+	Services_Run_FullMethodName      = "/unum.v1.Services/Run"
 )
 
 // ServicesClient is the client API for Services service.
@@ -47,6 +48,8 @@ type ServicesClient interface {
 	Logs(ctx context.Context, in *ServiceLogsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ServiceOutput], error)
 	// Exec runs a command in the container of a replica, for the owner or root.
 	Exec(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ExecInput, ExecOutput], error)
+	// Run is Exec in a new container with a service's settings. The command runs at most once, and the container ends with the stream.
+	Run(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ExecInput, ExecOutput], error)
 }
 
 type servicesClient struct {
@@ -149,6 +152,19 @@ func (c *servicesClient) Exec(ctx context.Context, opts ...grpc.CallOption) (grp
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Services_ExecClient = grpc.BidiStreamingClient[ExecInput, ExecOutput]
 
+func (c *servicesClient) Run(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ExecInput, ExecOutput], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Services_ServiceDesc.Streams[2], Services_Run_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[ExecInput, ExecOutput]{ClientStream: stream}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Services_RunClient = grpc.BidiStreamingClient[ExecInput, ExecOutput]
+
 // ServicesServer is the server API for Services service.
 // All implementations must embed UnimplementedServicesServer
 // for forward compatibility.
@@ -168,6 +184,8 @@ type ServicesServer interface {
 	Logs(*ServiceLogsRequest, grpc.ServerStreamingServer[ServiceOutput]) error
 	// Exec runs a command in the container of a replica, for the owner or root.
 	Exec(grpc.BidiStreamingServer[ExecInput, ExecOutput]) error
+	// Run is Exec in a new container with a service's settings. The command runs at most once, and the container ends with the stream.
+	Run(grpc.BidiStreamingServer[ExecInput, ExecOutput]) error
 	mustEmbedUnimplementedServicesServer()
 }
 
@@ -201,6 +219,9 @@ func (UnimplementedServicesServer) Logs(*ServiceLogsRequest, grpc.ServerStreamin
 }
 func (UnimplementedServicesServer) Exec(grpc.BidiStreamingServer[ExecInput, ExecOutput]) error {
 	return status.Error(codes.Unimplemented, "method Exec not implemented")
+}
+func (UnimplementedServicesServer) Run(grpc.BidiStreamingServer[ExecInput, ExecOutput]) error {
+	return status.Error(codes.Unimplemented, "method Run not implemented")
 }
 func (UnimplementedServicesServer) mustEmbedUnimplementedServicesServer() {}
 func (UnimplementedServicesServer) testEmbeddedByValue()                  {}
@@ -349,6 +370,13 @@ func _Services_Exec_Handler(srv interface{}, stream grpc.ServerStream) error {
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Services_ExecServer = grpc.BidiStreamingServer[ExecInput, ExecOutput]
 
+func _Services_Run_Handler(srv interface{}, stream grpc.ServerStream) error {
+	return srv.(ServicesServer).Run(&grpc.GenericServerStream[ExecInput, ExecOutput]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Services_RunServer = grpc.BidiStreamingServer[ExecInput, ExecOutput]
+
 // Services_ServiceDesc is the grpc.ServiceDesc for Services service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -390,6 +418,12 @@ var Services_ServiceDesc = grpc.ServiceDesc{
 		{
 			StreamName:    "Exec",
 			Handler:       _Services_Exec_Handler,
+			ServerStreams: true,
+			ClientStreams: true,
+		},
+		{
+			StreamName:    "Run",
+			Handler:       _Services_Run_Handler,
 			ServerStreams: true,
 			ClientStreams: true,
 		},

@@ -14,6 +14,8 @@ type Launch struct {
 	Options Options `cbor:"1,keyasint"`
 	Name    string  `cbor:"2,keyasint"` // the default host name
 	Owner   uint32  `cbor:"3,keyasint"` // the cluster UID of the job's user
+	// OneOff is the service whose settings a one-off container has. Its first process starts only for an attached caller.
+	OneOff string `cbor:"170,keyasint,omitempty"`
 }
 
 // Options are the settings of a container, with Docker's meanings. The zero value has Docker's defaults, except that

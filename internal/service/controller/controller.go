@@ -189,6 +189,9 @@ func (l *term) step(ctx context.Context, s *Status, t *tracked, peers map[string
 	if err != nil && release != nil {
 		release(false) // no effect if the job exists after all
 	}
+	if s.OneOff != "" { // only its caller is concerned
+		return err
+	}
 	if f := next.Failure; err == nil && f.Count != s.Failure.Count {
 		l.cfg.Log.Warn("a replica failed", "service", s.Name, "version", f.Version, "job", uint64(f.Job), "rolled_back", f.RolledBack)
 		l.cfg.Events.Record(failureEvent(next))

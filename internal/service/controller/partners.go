@@ -12,6 +12,9 @@ import (
 // partnerNodes returns the nodes of the services that share writable files with s, also through others. A Compose
 // file assumes one kernel for sockets, inotify and shared memory. Services with several replicas spread instead.
 func partnerNodes(s *Status, all []*Status) (nodes []ids.Node) {
+	if i := slices.IndexFunc(all, func(o *Status) bool { return o.Name == s.OneOff }); i >= 0 { // it shares all files of that service
+		return append(all[i].nodes(), partnerNodes(all[i], all)...)
+	}
 	roots := map[*Status]*jobstate.Root{}
 	for _, o := range all {
 		if app := s.Current.App.Name; app == "" || o.Current.App.Name != app || o.Owner != s.Owner || o.Wanted != 1 {
@@ -36,10 +39,16 @@ func partnerNodes(s *Status, all []*Status) (nodes []ids.Node) {
 		if pin := roots[partner].Host; pin != 0 { // it cannot follow the others
 			nodes = slices.Insert(nodes, 0, pin)
 		}
-		for _, r := range partner.Replicas {
-			if o := partner.Observed[r.Job]; o.Node != 0 && o.Condition < rollout.Ended {
-				nodes = append(nodes, o.Node)
-			}
+		nodes = append(nodes, partner.nodes()...)
+	}
+	return nodes
+}
+
+// nodes returns the nodes of the replicas that have not ended.
+func (s *Status) nodes() (nodes []ids.Node) {
+	for _, r := range s.Replicas {
+		if o := s.Observed[r.Job]; o.Node != 0 && o.Condition < rollout.Ended {
+			nodes = append(nodes, o.Node)
 		}
 	}
 	return nodes

@@ -65,9 +65,10 @@ func (c *Controller) canPlace(ctx context.Context, s *Status, crowding map[ids.N
 	return err
 }
 
-// mustLeave reports whether the replicas on a node are to be replaced. A virtual machine migrates instead.
+// mustLeave reports whether the replicas on a node are to be replaced. A virtual machine migrates instead, and
+// a one-off container cannot be repeated.
 func (c *Controller) mustLeave(s *Status, n ids.Node) bool {
-	return !s.VM && n != 0 && (c.cfg.Cluster.Drained(n) || n != s.Current.Home && c.cfg.Scheduler.Reclaimed(n))
+	return !s.VM && s.OneOff == "" && n != 0 && (c.cfg.Cluster.Drained(n) || n != s.Current.Home && c.cfg.Scheduler.Reclaimed(n))
 }
 
 // planMoves sets Observation.Move. It first makes sure that a node could take the successor, because some services

@@ -130,6 +130,7 @@ func (s step) findReset(r *servicestate.Replica, o Observation, lasted time.Dura
 func (s step) excuse(r *servicestate.Replica, o Observation, cause string) Excuse {
 	e := Excuse{r.Job, o.Node, cause, o.Why + " " + cause + ", which resets connections; it starts again"}
 	r.Retiring = true
+	s.noteFailedRun(r)
 	s.countRestarts(1, "a replica "+e.Why)
 	return e
 }

@@ -48,6 +48,8 @@ func (sv *Server) check(ctx context.Context, was, s *servicestate.Service, other
 	}
 	updated := s.Current.Number != was.Current.Number
 	switch {
+	case was.OneOff != "" && !s.Removing:
+		return errOneOff(was)
 	case was.Removing && (updated || s.Wanted != was.Wanted):
 		return errRemoving(s)
 	case s.Wanted > maxReplicas:

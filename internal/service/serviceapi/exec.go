@@ -86,20 +86,47 @@ func (sv *Server) Exec(stream execStream) error {
 	ctx, start := stream.Context(), first.Start
 	if len(start.GetArgv()) == 0 {
 		return invalid("the command is missing")
-	} else if start.Dir != "" && !path.IsAbs(start.Dir) {
-		return invalid("the working directory must be an absolute path")
-	} else if _, err := sortPairs("variable", start.Env); err != nil {
+	} else if err := checkStart(start); err != nil {
 		return err
 	}
 	conn, err := sv.dialReplica(ctx, start)
 	if err != nil {
 		return err
 	}
+	command := &monitor.Command{Argv: start.Argv, Env: start.Env, Dir: start.Dir, User: start.User, TTY: start.Tty, Window: windowOf(first)}
+	code, err := converse(stream, conn, monitor.Request{Exec: command}, first)
+	if err != nil {
+		return err
+	}
+	return stream.Send(&api.ExecOutput{Code: int32(code)})
+}
+
+func checkStart(start *api.ExecStart) error {
+	if start.Dir != "" && !path.IsAbs(start.Dir) {
+		return invalid("the working directory must be an absolute path")
+	}
+	_, err := sortPairs("variable", start.Env)
+	return err
+}
+
+// converse sends a request to a monitor, relays the streams of its process, and returns the exit code. It closes conn.
+func converse(stream execStream, conn net.Conn, req monitor.Request, first *api.ExecInput) (code int, _ error) {
 	defer conn.Close()
 	defer conn.SetDeadline(time.Unix(1, 0))
-	go sendInput(conn, stream, first)
-	defer context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })()
+	go sendInput(conn, stream, req, first)
+	defer context.AfterFunc(stream.Context(), func() { conn.SetDeadline(time.Unix(1, 0)) })()
 	return relayOutput(stream, conn)
+}
+
+// execUser returns the UID with which the caller enters the containers of a service.
+func execUser(ctx context.Context, s *servicestate.Service) (uint32, error) {
+	switch peer := api.Peer(ctx); {
+	case peer.UID == 0:
+		return 0, nil
+	case peer.UID != s.Owner && !slices.Contains(peer.Also, s.Owner): // not even an administrator
+		return 0, errs.E(errs.Permission, "", "", "service %q belongs to another user", s.Name)
+	}
+	return s.Owner, nil
 }
 
 func (sv *Server) dialReplica(ctx context.Context, start *api.ExecStart) (conn net.Conn, err error) {
@@ -108,11 +135,9 @@ func (sv *Server) dialReplica(ctx context.Context, start *api.ExecStart) (conn n
 		if err != nil {
 			return err
 		}
-		uid := s.Owner
-		if peer := api.Peer(ctx); peer.UID == 0 {
-			uid = 0
-		} else if peer.UID != s.Owner && !slices.Contains(peer.Also, s.Owner) { // not even an administrator
-			return errs.E(errs.Permission, "", "", "service %q belongs to another user", s.Name)
+		uid, err := execUser(ctx, s)
+		if err != nil {
+			return err
 		}
 		j, err := sv.replicaFor(s, ids.Job(start.Job))
 		if err != nil {
@@ -151,9 +176,8 @@ func windowOf(in *api.ExecInput) monitor.Window {
 }
 
 // sendInput sends the command and its input. relayOutput notices a broken connection.
-func sendInput(conn net.Conn, stream execStream, in *api.ExecInput) {
-	s := in.Start
-	err := shim.Write(conn, monitor.Request{Exec: &monitor.Command{Argv: s.Argv, Env: s.Env, Dir: s.Dir, User: s.User, TTY: s.Tty, Window: windowOf(in)}})
+func sendInput(conn net.Conn, stream execStream, req monitor.Request, in *api.ExecInput) {
+	err := shim.Write(conn, req)
 	for ; err == nil; in, err = stream.Recv() {
 		for data := range slices.Chunk(in.Data, execChunk) {
 			if shim.Write(conn, monitor.Input{Data: data}) != nil {
@@ -166,20 +190,20 @@ func sendInput(conn net.Conn, stream execStream, in *api.ExecInput) {
 	}
 }
 
-func relayOutput(stream execStream, conn net.Conn) error {
+func relayOutput(stream execStream, conn net.Conn) (code int, _ error) {
 	for {
 		conn.SetReadDeadline(time.Now().Add(execSilence))
 		var out monitor.Output
 		if stream.Context().Err() != nil || shim.Read(conn, &out) != nil {
-			return errs.E(errs.Unavailable, "", "", "lost the connection to the replica before the command ended")
+			return 0, errs.E(errs.Unavailable, "", "", "lost the connection to the replica before the command ended")
 		}
 		if len(out.Data) > 0 {
 			if err := stream.Send(&api.ExecOutput{Fd: int32(out.FD), Data: out.Data}); err != nil {
-				return err
+				return 0, err
 			}
 		}
 		if out.Ended {
-			return stream.Send(&api.ExecOutput{Code: int32(out.Code)})
+			return out.Code, nil
 		}
 	}
 }

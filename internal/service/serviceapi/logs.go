@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"fmt"
 	"iter"
 	"slices"
 	"time"
@@ -131,8 +132,16 @@ func (r *logReader) backlog(ctx context.Context, s *servicestate.Service) iter.S
 	for _, job := range r.sv.logged(s) {
 		r.logs[job] = r.sv.cfg.Home.TimedLog(job, r.req.Tail)
 		sources = append(sources, func(yield func(logmerge.Piece) bool) {
-			err := r.read(ctx, s.Name, job, false, yield)
-			if expired := errs.Has(err, errs.NotFound) && slices.Contains(s.Stopped, job); err != nil && job != s.Failure.Job && !expired {
+			last, wanted := logmerge.Piece{Service: s.Name, Job: job}, true
+			err := r.read(ctx, s.Name, job, false, func(p logmerge.Piece) bool {
+				last.Time, wanted = p.Time, yield(p)
+				return wanted
+			})
+			if f := &s.FailedRuns; wanted && job == f.First && f.Omitted > 0 && r.req.Tail == nil {
+				last.Data = fmt.Appendf(nil, "this was the first failure; the output of the next %d is not shown", f.Omitted)
+				yield(last)
+			}
+			if expired := errs.Has(err, errs.NotFound) && slices.Contains(s.Stopped, job); err != nil && !slices.Contains(failedJobs(s), job) && !expired {
 				r.incomplete = errs.E(errs.IO, "", "", "the output of some replicas is unavailable")
 			}
 		})
@@ -186,9 +195,14 @@ func (sv *Server) watchLogged(ctx context.Context, name string, found func(ids.J
 	return ctx.Err()
 }
 
-// logged returns the jobs of a service that have output: the last that failed, finished or stopped, and the replicas.
+// failedJobs returns the failed replicas whose output is shown.
+func failedJobs(s *servicestate.Service) []ids.Job {
+	return append([]ids.Job{s.Failure.Job, s.FailedRuns.First}, s.FailedRuns.Latest...)
+}
+
+// logged returns the jobs of a service that have output: some that failed, the last that finished or stopped, and the replicas.
 func (sv *Server) logged(s *servicestate.Service) []ids.Job {
-	jobs := append([]ids.Job{s.Failure.Job, s.Current.Run.Job}, s.Stopped...)
+	jobs := slices.Concat(failedJobs(s), []ids.Job{s.Current.Run.Job}, s.Stopped)
 	for _, r := range s.Replicas {
 		jobs = append(jobs, r.Job)
 	}
@@ -196,6 +210,9 @@ func (sv *Server) logged(s *servicestate.Service) []ids.Job {
 	jobs = slices.Compact(jobs)
 	return slices.DeleteFunc(jobs, func(id ids.Job) bool {
 		j, err := sv.cfg.State.View().Job(id)
-		return errs.Has(err, errs.NotFound) || err == nil && (j.State == jobstate.Waiting || j.Node == 0)
+		if errs.Has(err, errs.NotFound) { // its node keeps the output for longer than the cluster keeps the record
+			return id == 0 || id != s.FailedRuns.First || s.Crashes == 0
+		}
+		return err == nil && (j.State == jobstate.Waiting || j.Node == 0)
 	})
 }

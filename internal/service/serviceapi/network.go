@@ -56,11 +56,7 @@ func (sv *Server) setNetwork(s *servicestate.Service, v *servicestate.Version, l
 	if err != nil {
 		return err
 	}
-	taken := map[string]bool{}
 	for _, other := range others.staying {
-		for _, o := range other.Versions() {
-			taken[o.Network.Address] = true
-		}
 		for _, addr := range other.Current.Network.Static {
 			if slices.Contains(v.Network.Static, addr) && shareNetwork(v, &other.Current) && !other.Removing {
 				return invalid("the address %s is in use by service %s", addr, other.Name)
@@ -68,7 +64,7 @@ func (sv *Server) setNetwork(s *servicestate.Service, v *servicestate.Version, l
 		}
 	}
 	if v.Network.Address = s.Current.Network.Address; v.Network.Address == "" {
-		v.Network.Address = jobnet.ServiceAddress(s.Name, taken)
+		v.Network.Address = jobnet.ServiceAddress(s.Name, others.addresses())
 	}
 	v.Network.Internal = !slices.ContainsFunc(v.App.Networks, func(a servicestate.Attachment) bool {
 		_, internal := servicestate.Joined(v.App.Name, a.Name, others.staying)
@@ -76,6 +72,17 @@ func (sv *Server) setNetwork(s *servicestate.Service, v *servicestate.Version, l
 	})
 	l.Net = &jobstate.Network{Mode: jobstate.PrivateNetwork, Member: new(v.Network)}
 	return nil
+}
+
+// addresses returns the private addresses that are in use.
+func (others siblings) addresses() map[string]bool {
+	taken := map[string]bool{}
+	for _, other := range others.staying {
+		for _, v := range other.Versions() {
+			taken[v.Network.Address] = true
+		}
+	}
+	return taken
 }
 
 // networkRemarks names the external networks that nobody else is in. That is no error, since one application must be first.

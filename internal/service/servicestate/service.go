@@ -38,8 +38,10 @@ type Service struct {
 	Awaits string `cbor:"22,keyasint,omitempty"` // describes the dependency that delays the current version
 
 	Stopped []ids.Job `cbor:"60,keyasint,omitempty"` // the last replicas, until others start; their output is still shown
-	// FailedJobs are the first replica that has failed since the service was last stable, and the latest ones.
-	FailedJobs []ids.Job `cbor:"171,keyasint,omitempty"`
+
+	FailedRuns FailedRuns `cbor:"173,keyasint,omitzero"`
+	// OneOff makes this the temporary service of a one-off container. It names the service whose settings that has.
+	OneOff string `cbor:"172,keyasint,omitempty"`
 	// Resume is what Wanted becomes when a stopped service starts. It is nil if release 0.4 has stopped the service.
 	Resume *uint32 `cbor:"170,keyasint,omitempty"`
 
@@ -57,6 +59,13 @@ type Restarts struct {
 	Count uint64 `cbor:"1,keyasint"`
 	Why   string `cbor:"2,keyasint"`
 	Time  int64  `cbor:"3,keyasint"` // Unix nanoseconds; only shown
+}
+
+// FailedRuns lists the failed replicas whose output is still shown.
+type FailedRuns struct {
+	First   ids.Job   `cbor:"1,keyasint,omitempty"` // of the latest series of failures
+	Latest  []ids.Job `cbor:"2,keyasint,omitempty"` // oldest first; replaced, never changed
+	Omitted uint64    `cbor:"3,keyasint,omitempty"` // failures between First and Latest
 }
 
 // Subject names the service in an event.

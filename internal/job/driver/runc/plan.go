@@ -47,7 +47,7 @@ func (d *Driver) plan(spec *driver.Spec) (*plan, error) {
 	}
 	c := &plan{program: spec.Program, plain: l.Options.IsZero() && spec.Root.Mounts == nil,
 		Plan: monitor.Plan{Image: spec.Root.Dir, Options: l.Options, Secrets: spec.Secrets, Home: spec.Program.Getenv("HOME"),
-			User: spec.User, PrivateNetwork: spec.Network != nil}}
+			User: spec.User, PrivateNetwork: spec.Network != nil, OneOff: l.OneOff != ""}}
 	if err := c.findRuntime(d.Dir); err != nil && l.Options.IsZero() {
 		return nil, nil
 	} else if err = cmp.Or(err, c.findInit(), c.findDevices(), c.chooseCapabilities(), c.chooseLimits()); err != nil {
@@ -62,6 +62,7 @@ func (d *Driver) plan(spec *driver.Spec) (*plan, error) {
 	if spec.Root.Mounts != nil {
 		c.Mounts = new(*spec.Root.Mounts)
 		c.Mounts.Subordinate = c.Subordinate
+		c.Mounts.Service = cmp.Or(l.OneOff, c.Mounts.Service) // a new name would leave a marker of another writer in each volume
 	}
 	c.Options.Hostname = cmp.Or(c.Options.Hostname, l.Name[:min(len(l.Name), container.MaxHostname)])
 	d.addNames(c, spec)

@@ -52,20 +52,28 @@ func Main() int {
 		return jobapi.CodeFailed
 	}
 	signals := make(chan os.Signal, maxSignals)
-	first, err := m.start(daemon, signals)
+	var first *process
+	listener, err := m.setUp(daemon)
+	if err == nil && !m.OneOff {
+		first, err = m.start(listener, signals)
+	}
 	if err != nil {
 		_ = shim.Write(daemon, Report{Problem: errs.Line(err)}) // without a daemon, the exit code must do
 		return jobapi.CodeFailed
 	}
 	_ = shim.Write(daemon, Report{}) // or else the next daemon finds it running
 	daemon.Close()
+	if m.OneOff {
+		return m.runOneOff(listener)
+	}
 	go m.forward(signals, first)
 	code := first.relay(func(_ int, data []byte) { os.Stdout.Write(data) })
 	m.awaitSessions()
 	return code
 }
 
-func (m *monitor) start(daemon *os.File, signals chan<- os.Signal) (_ *process, err error) {
+// setUp does all that precedes the first process.
+func (m *monitor) setUp(daemon *os.File) (_ *net.UnixListener, err error) {
 	_ = os.WriteFile("/proc/self/oom_score_adj", []byte(oomScore), 0) // without CAP_SYS_RESOURCE, only its small size protects it
 	if m.Options.PidsLimit > 0 {
 		reserveThreads()
@@ -76,10 +84,10 @@ func (m *monitor) start(daemon *os.File, signals chan<- os.Signal) (_ *process, 
 	if err := m.configure(daemon); err != nil {
 		return nil, err
 	}
-	listener, err := m.listen()
-	if err != nil {
-		return nil, err
-	}
+	return m.listen()
+}
+
+func (m *monitor) start(listener net.Listener, signals chan<- os.Signal) (*process, error) {
 	signal.Notify(signals) // until now, they have cancelled the start
 	first, err := m.runContainer()
 	if err == nil {
@@ -107,7 +115,7 @@ func SocketPath(dir *os.File) string { return fdPath(int(dir.Fd())) + "/" + Sock
 
 func fdPath(fd int) string { return fmt.Sprint("/proc/self/fd/", fd) }
 
-func (m *monitor) listen() (net.Listener, error) {
+func (m *monitor) listen() (*net.UnixListener, error) {
 	dir, err := os.Open(m.Dir)
 	if err != nil {
 		return nil, err

@@ -52,6 +52,9 @@ type Plan struct {
 	MoreHosts      string `cbor:"14,keyasint,omitempty"` // the path of a changing file with the rest
 	// NamesFrom is the Dir of the container whose network this one shares. Its name files replace Resolver and Hosts.
 	NamesFrom string `cbor:"30,keyasint,omitempty"`
+
+	// OneOff delays the first process until a Request has Attach. The second Report then says that the monitor waits.
+	OneOff bool `cbor:"170,keyasint,omitempty"`
 }
 
 // SingleUser reports whether all of the container's processes run as the job's user, without capabilities.
@@ -83,7 +86,15 @@ type Request struct {
 	Exec *Command `cbor:"1,keyasint,omitempty"`
 	Kill string   `cbor:"2,keyasint,omitempty"` // ends the container, with this reason in its log
 
-	Engine bool `cbor:"173,keyasint,omitempty"` // the answer is a byte with a descriptor; see EngineListener
+	Engine bool    `cbor:"173,keyasint,omitempty"` // the answer is a byte with a descriptor; see EngineListener
+	Attach *Attach `cbor:"170,keyasint,omitempty"`
+}
+
+// Attach starts the first process of a one-off container, which is then served like a Command.
+type Attach struct {
+	Command Command `cbor:"1,keyasint"` // without Argv and User, which are those of the job
+	// Arguments, unless it is 0, puts the image's entry point before that many last words of the job's command line.
+	Arguments int `cbor:"2,keyasint,omitempty"`
 }
 
 // Command is a further process in the container. The caller then sends Inputs, and gets Outputs until one has Ended.

@@ -23,6 +23,10 @@ const containerID = "unum-container"
 // consoleLimit bounds the wait for a terminal that runc has already sent.
 const consoleLimit = time.Minute
 
+// runArguments make runc start the first process. The shim has made a new keyring. That of runc would be named after the
+// container, and shared with namesakes.
+var runArguments = []string{"run", "--bundle", bundle, "--no-new-keyring"}
+
 // runContainer starts the first process. Unless that has a terminal, it writes directly to the shim.
 func (m *monitor) runContainer() (*process, error) {
 	p, stdio := &process{terminal: m.Options.TTY}, [3]*os.File{os.Stdin, os.Stdout, os.Stderr}
@@ -34,21 +38,28 @@ func (m *monitor) runContainer() (*process, error) {
 	if err != nil {
 		return nil, err
 	}
-	// The shim has made a new keyring. That of runc would be named after the container, and shared with namesakes.
-	return p, m.runc(context.Background(), p, stdio, nil, "run", "--bundle", bundle, "--no-new-keyring")
+	return p, m.runc(context.Background(), p, stdio, nil, runArguments...)
 }
 
 // runCommand starts a further process. The caller closes it.
 func (m *monitor) runCommand(ctx context.Context, c *Command) (*process, error) {
 	spec, err := m.processSpec(c)
-	p := &process{terminal: c.TTY}
+	if err != nil {
+		return nil, err
+	}
+	return m.runPiped(ctx, c.TTY, spec, "exec")
+}
+
+// runPiped is runc for a process with pipes or a terminal of its own.
+func (m *monitor) runPiped(ctx context.Context, terminal bool, spec []byte, subcommand ...string) (_ *process, err error) {
+	p := &process{terminal: terminal}
 	var stdio [3]*os.File
 	for fd := 0; fd < len(stdio) && err == nil; fd++ {
 		stdio[fd], err = m.pipe(p, fd)
 		defer stdio[fd].Close()
 	}
 	if err == nil {
-		err = m.runc(ctx, p, stdio, spec, "exec")
+		err = m.runc(ctx, p, stdio, spec, subcommand...)
 	}
 	if err != nil {
 		p.close()

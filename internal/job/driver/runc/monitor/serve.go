@@ -48,14 +48,14 @@ func (m *monitor) serve(l net.Listener, first *process) {
 			case req.Exec == nil:
 				shim.Write(conn, m.verdict.Load())
 			default:
-				m.session(conn, req.Exec)
+				m.session(conn, func(ctx context.Context) (*process, error) { return m.runCommand(ctx, req.Exec) })
 			}
 		}()
 	}
 }
 
-// session runs a command for a caller.
-func (m *monitor) session(conn net.Conn, c *Command) {
+// session connects a caller to the process that start returns, and returns its exit code.
+func (m *monitor) session(conn net.Conn, start func(context.Context) (*process, error)) int {
 	m.sessions.RLock()
 	defer m.sessions.RUnlock()
 	ctx, hangUp := context.WithCancel(context.Background())
@@ -76,12 +76,12 @@ func (m *monitor) session(conn net.Conn, c *Command) {
 	defer m.commands.Add(-1)
 	if m.commands.Add(1) > maxCommands {
 		send(Refusal(jobapi.CodeFailed, fmt.Errorf("the container already runs %d commands", maxCommands)))
-		return
+		return jobapi.CodeFailed
 	}
-	p, err := m.runCommand(ctx, c)
+	p, err := start(ctx)
 	if err != nil {
 		send(Refusal(jobapi.CodeNotExecutable, err))
-		return
+		return jobapi.CodeNotExecutable
 	}
 	defer p.close()
 	go func() {
@@ -93,6 +93,7 @@ func (m *monitor) session(conn net.Conn, c *Command) {
 	defer context.AfterFunc(ctx, func() { m.interrupt(p) })() // its input stays open, so that it cannot take a part for the whole
 	code := p.relay(func(fd int, data []byte) { send(Output{FD: fd, Data: data}) })
 	send(Output{Ended: true, Code: code})
+	return code
 }
 
 // Refusal is the only Output of a command that has not started.
