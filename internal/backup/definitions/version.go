@@ -23,10 +23,22 @@ func (d *Document) features() (used []clusterversion.Feature) {
 	if slices.ContainsFunc(d.Objects, func(o state.Object) bool { return o.Kind == state.SignOnObject && signon.UsesCodeFlow(o.Value) }) {
 		used = append(used, clusterversion.CodeFlow)
 	}
+	if slices.ContainsFunc(d.Objects, sharesNetwork) {
+		used = append(used, clusterversion.SharedNetworks)
+	}
 	if sharesWebPorts(d.Objects) {
 		used = append(used, clusterversion.SharedWebPorts)
 	}
 	return used
+}
+
+// sharesNetwork reports whether an object is a service with a version that runs in the network of another.
+func sharesNetwork(o state.Object) bool {
+	if o.Kind != state.ServiceObject {
+		return false
+	}
+	s, err := servicestate.Decode(o) // the restore reports a damaged one
+	return err == nil && slices.ContainsFunc(s.Versions(), func(v *servicestate.Version) bool { return v.App.NetworkOf != "" })
 }
 
 // sharesWebPorts reports whether a service publishes port 80 or 443 while host names exist.

@@ -169,6 +169,7 @@ func (r *reader) translate() {
 	if len(p.Services) == 0 {
 		r.at("services").refuse("there is no service, or none without a profile")
 	}
+	r.resolveContainerModes()
 	seen := map[string]bool{}
 	var add func(name string)
 	add = func(name string) {

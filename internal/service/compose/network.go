@@ -15,6 +15,10 @@ import (
 )
 
 func (s *service) network() {
+	if key, ok := strings.CutPrefix(s.NetworkMode, types.ServicePrefix); ok {
+		s.shareNetwork(key)
+		return
+	}
 	hosts := slices.Sorted(slices.Values(s.ExtraHosts.AsList("=")))
 	switch s.NetworkMode {
 	case "", "none":
@@ -32,7 +36,7 @@ func (s *service) network() {
 		}
 		return
 	default:
-		s.at("network_mode").refuse("containers cannot share a network stack; want host, bridge or none")
+		s.at("network_mode").refuse("want host, bridge, none, or a service or container of this application")
 	}
 	s.spec.Network = &api.ServiceNetwork{Dns: s.DNS, DnsSearch: s.DNSSearch, DnsOptions: s.DNSOpts, ExtraHosts: hosts}
 	for name, own := range sorted(s.Networks) {

@@ -58,7 +58,7 @@ func (r *reader) addService(config types.ServiceConfig) {
 		s.refuse("another service of the application is also called %s in the cluster; rename one", req.Name)
 	}
 	for _, step := range []func(){s.program, s.environment, s.restartPolicy, s.dependencies, s.resources, s.placement,
-		s.container, s.health, s.network, s.ports, s.mounts, s.metadata, s.files, s.extension} {
+		s.container, s.health, s.network, s.ports, s.mounts, s.metadata, s.files, s.extension, s.checkSharedLabels} {
 		step()
 	}
 	r.app.Services, r.app.Source.Services = append(r.app.Services, Service{s.key.String(), req, s.imageSource()}), append(r.app.Source.Services, req.Name)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -27,6 +28,9 @@ type Status struct {
 
 	Disabled bool // its owner is, or the user that it runs as
 	Observed map[ids.Job]rollout.Observation
+
+	provider *Status   // whose network it shares
+	sharers  []*Status // that share its network
 }
 
 // Observe describes the named service, or with "" all of them, from the local replica and the nodes' health checks.
@@ -40,10 +44,10 @@ func (c *Controller) Observe(ctx context.Context, name string) ([]*Status, error
 func (c *Controller) recorded(name string) (all []*Status, err error) {
 	err = c.cfg.State.Snapshot(func(v state.View) error {
 		services, err := c.reader.Read(v)
+		if name != "" {
+			services = withNetworkPartners(services, name)
+		}
 		for _, service := range services {
-			if name != "" && service.Name != name {
-				continue
-			}
 			s := &Status{Service: service, Observed: map[ids.Job]rollout.Observation{}}
 			if s.Disabled, err = v.Disabled(s.Owner, s.Current.UID); err != nil {
 				return err
@@ -59,7 +63,8 @@ func (c *Controller) recorded(name string) (all []*Status, err error) {
 		}
 		return err
 	})
-	return all, err
+	linkProviders(all)
+	return slices.DeleteFunc(all, func(s *Status) bool { return name != "" && s.Name != name }), err
 }
 
 // observe interprets a job's record, which is zero if the job is forgotten.

@@ -9,10 +9,10 @@ import (
 	"github.com/unum-os/unum/internal/service/rollout"
 )
 
-// partnerNodes returns the nodes of the services that share writable files with s, also through others. A Compose
+// partnerNodes returns the nodes of the services that share writable files or a network with s, also through others. A Compose
 // file assumes one kernel for sockets, inotify and shared memory. Services with several replicas spread instead.
 func partnerNodes(s *Status, all []*Status) (nodes []ids.Node) {
-	if i := slices.IndexFunc(all, func(o *Status) bool { return o.Name == s.OneOff }); i >= 0 { // it shares all files of that service
+	if i := slices.IndexFunc(all, func(o *Status) bool { return s.OneOff != "" && o.Name == s.OneOff }); i >= 0 { // it shares all files of that service
 		return append(all[i].nodes(), partnerNodes(all[i], all)...)
 	}
 	roots := map[*Status]*jobstate.Root{}
@@ -30,7 +30,8 @@ func partnerNodes(s *Status, all []*Status) (nodes []ids.Node) {
 	group := []*Status{s}
 	for i := 0; i < len(group); i++ {
 		for _, o := range all {
-			if roots[o] != nil && !slices.Contains(group, o) && mounts.Connect(roots[group[i]].Mounts, roots[o].Mounts) {
+			linked := o.provider == group[i] || group[i].provider == o
+			if roots[o] != nil && !slices.Contains(group, o) && (linked || mounts.Connect(roots[group[i]].Mounts, roots[o].Mounts)) {
 				group = append(group, o)
 			}
 		}

@@ -22,7 +22,7 @@ const (
 )
 
 func (c *Controller) layout(s *Status) rollout.Layout {
-	l := rollout.Layout{Service: s.Service, Nodes: map[ids.Job]ids.Node{}, Domains: map[ids.Node]string{}}
+	l := rollout.Layout{Service: s.Service, Nodes: map[ids.Job]ids.Node{}, Domains: map[ids.Node]string{}, Only: s.onlyNodes()}
 	for job, o := range s.Observed {
 		if o.Condition < rollout.Ended {
 			l.Nodes[job] = o.Node
@@ -68,7 +68,8 @@ func (c *Controller) canPlace(ctx context.Context, s *Status, crowding map[ids.N
 // mustLeave reports whether the replicas on a node are to be replaced. A virtual machine migrates instead, and
 // a one-off container cannot be repeated.
 func (c *Controller) mustLeave(s *Status, n ids.Node) bool {
-	return !s.VM && s.OneOff == "" && n != 0 && (c.cfg.Cluster.Drained(n) || n != s.Current.Home && c.cfg.Scheduler.Reclaimed(n))
+	pin := s.sharersPin()
+	return !s.VM && s.OneOff == "" && n != 0 && (pin != 0 && n != pin || c.cfg.Cluster.Drained(n) || n != s.Current.Home && c.cfg.Scheduler.Reclaimed(n))
 }
 
 // planMoves sets Observation.Move. It first makes sure that a node could take the successor, because some services

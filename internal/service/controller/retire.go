@@ -35,7 +35,9 @@ func (l *term) followRetirements(ctx context.Context, s *Status, t *tracked) {
 			continue
 		}
 		fenced := was[r.Job]
-		if fenced == nil {
+		if fenced == nil && s.awaitsSharers(r.Job) {
+			continue
+		} else if fenced == nil {
 			fenced = new(atomic.Bool)
 			o, v := s.Observed[r.Job], cmp.Or(s.VersionOf(&r), &s.Current)
 			limit := drainLimit(s, v.Grace)

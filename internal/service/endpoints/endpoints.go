@@ -50,6 +50,8 @@ type Replica struct {
 	AnyPort  bool   // it need not listen on its first port, only on one of them
 	Health   string // see servicestate.Version
 
+	Shared bool // other services run in its network, so a closed port says nothing about its health
+
 	HideClients bool // TCP connections come from a local address; see servicestate.Service.SeesClients
 }
 

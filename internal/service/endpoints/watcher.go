@@ -65,11 +65,15 @@ func (w *Watcher) Load() error {
 		if err != nil {
 			return err
 		}
+		sharers := slices.DeleteFunc(slices.Clone(records), func(s *servicestate.Service) bool { return s.Current.App.NetworkOf == "" })
 		var services []Service
 		for _, record := range records {
 			s, err := derive(v, record)
 			if err != nil {
 				return err
+			}
+			for i := range s.Replicas {
+				s.Replicas[i].Shared = slices.ContainsFunc(sharers, record.Provides)
 			}
 			services = append(services, s)
 		}

@@ -57,6 +57,9 @@ func (c Config) check(ctx context.Context, r *endpoints.Replica) error {
 
 // checkedPorts returns the TCP ports of which one must be open. An HTTP check uses the first.
 func checkedPorts(r *endpoints.Replica) (ports []uint16) {
+	if r.Shared && r.Health == "" {
+		return nil
+	}
 	for _, p := range r.Ports {
 		if !p.UDP {
 			ports = append(ports, p.Target)

@@ -32,6 +32,11 @@ type delay struct {
 func (p *Planner) orderStarts(s step, wanted bool) (start bool, cleared map[ids.Job]uint64) {
 	was, now := p.order, s.in.Now
 	p.order.waiting = false
+	provider := s.awaitedProvider()
+	lacksProvider := func() bool {
+		s.Awaits = cmp.Or(provider, s.Awaits)
+		return provider != ""
+	}
 	waits := func(v *servicestate.Version) bool {
 		d := s.delayOf(v.DependsOn, map[string]bool{s.Name: true})
 		if d.why == "" {
@@ -51,7 +56,7 @@ func (p *Planner) orderStarts(s step, wanted bool) (start bool, cleared map[ids.
 	}
 	for _, r := range s.Replicas {
 		o, v := s.in.Replicas[r.Job], s.VersionOf(&r)
-		if o.Condition == Waiting && o.Node == 0 && !r.Retiring && NeedsClearance(v, o) && !waits(v) {
+		if o.Condition == Waiting && o.Node == 0 && !r.Retiring && NeedsClearance(v, o) && !lacksProvider() && !waits(v) {
 			if cleared == nil {
 				cleared = map[ids.Job]uint64{}
 			}
@@ -59,12 +64,12 @@ func (p *Planner) orderStarts(s step, wanted bool) (start bool, cleared map[ids.
 		}
 	}
 	byPolicy := s.Crashes > 0 && now >= p.awaitPeers // Docker does not delay such a restart either
-	return wanted && (byPolicy || !waits(&s.Current)), cleared
+	return wanted && !lacksProvider() && (byPolicy || !waits(&s.Current)), cleared
 }
 
 // NeedsClearance reports whether a waiting replica of a version may get a node only once Plan.Cleared has it.
 func NeedsClearance(v *servicestate.Version, o Observation) bool {
-	return v != nil && len(v.DependsOn) > 0 && o.Restarts > 0
+	return v != nil && (len(v.DependsOn) > 0 && o.Restarts > 0 || v.App.NetworkOf != "")
 }
 
 // delayOf looks for dependencies that are on their way back. It follows those, and the ones that have completed, to their

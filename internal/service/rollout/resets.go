@@ -52,7 +52,7 @@ func NeedsDaemons(service *servicestate.Service, in Inputs) bool {
 // mayExcuse reports whether a replica has failed, and may have had connections through a daemon.
 func (s step) mayExcuse(r *servicestate.Replica) bool {
 	return s.in.Replicas[r.Job].Crashed && !r.Retiring && r.Version == s.Current.Number && !s.VM &&
-		(s.Current.Listens() || len(s.peerReplicas()) > 0)
+		(s.networkVersion().Listens() || len(s.peerReplicas()) > 0)
 }
 
 // peers returns the other services in the current version's private networks, and its dependencies.
@@ -60,8 +60,9 @@ func (s step) peers() map[string]Peer {
 	if s.Current.App.Name == "" && len(s.Current.DependsOn) == 0 {
 		return nil
 	}
+	networks := s.networkVersion().App.Networks
 	joined := func(a servicestate.Attachment) bool {
-		return slices.ContainsFunc(s.Current.App.Networks, func(own servicestate.Attachment) bool { return own.Name == a.Name })
+		return slices.ContainsFunc(networks, func(own servicestate.Attachment) bool { return own.Name == a.Name })
 	}
 	all := map[string]Peer{}
 	for name, p := range s.in.Peers {
@@ -91,7 +92,7 @@ func (s step) carriers(own ids.Node) []ids.Node {
 		hadPeer := func(o Observation) bool { // after a failover, a job's record no longer names the lost node
 			return o.Node == n || o.Restarts > 0 && s.in.Daemons[n].Down
 		}
-		if n != own && (s.Current.Listens() || slices.ContainsFunc(peers, hadPeer)) { // every node opens the public ports
+		if n != own && (s.networkVersion().Listens() || slices.ContainsFunc(peers, hadPeer)) { // every node opens the public ports
 			nodes = append(nodes, n)
 		}
 	}

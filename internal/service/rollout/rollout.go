@@ -12,6 +12,7 @@
 //   - A failure never brings back a Version.Writer or Version.AppImage after another has run.
 //   - Until its dependencies have been met, a version starts no replica and retires none.
 //   - A wait for dependencies after that is bounded.
+//   - As an exception to both, no replica runs outside the network that the current version shares.
 //
 // Failures: everything that safety needs is in the record. A new leader starts with an empty Planner, which only
 // restarts the timers.
@@ -141,6 +142,7 @@ func (p *Planner) Step(service *servicestate.Service, in Inputs) Plan {
 	s.dropFenced()
 	p.noteMoves(s)
 	stable, excused := p.judge(s)
+	s.followProvider()
 	wanted := s.Needed()
 	if s.Removing || in.Disabled {
 		wanted = 0
@@ -263,7 +265,7 @@ func (s step) fail(r *servicestate.Replica, why string) {
 		why += "; the previous image does not return by itself, because the data may have been converted (see unum service rollback)"
 	}
 	s.Failure = servicestate.Failure{Count: s.Failure.Count + 1, Version: r.Version, Job: r.Job, Node: s.in.Replicas[r.Job].Node, Why: why, Time: s.in.Wall}
-	mayRollBack := s.Previous != nil && !s.Previous.Failed && wasRunning(s.Previous) && !s.converted()
+	mayRollBack := s.Previous != nil && !s.Previous.Failed && wasRunning(s.Previous) && !s.converted() && !s.leavesProvider()
 	if s.onTrial(r.Version) && !(mayRollBack && s.toleratesExit(r)) {
 		s.Current.Failed = true
 		s.Failure.RolledBack = mayRollBack && Rollback(s.Service)

@@ -14,6 +14,7 @@ type Layout struct {
 	Domains map[ids.Node]string  // of all nodes that run jobs; "": the node is a failure domain of its own
 
 	Partners []ids.Node // of the services that a single replica should join, the best first
+	Only     []ids.Node // if not nil, all others are excluded
 }
 
 // Crowding ranks the nodes for a replica: by the other replicas on the node, and then by those in its failure domain.
@@ -37,7 +38,7 @@ func (l Layout) Crowding(job ids.Job) map[ids.Node]int {
 	ranks := map[ids.Node]int{}
 	for n, domain := range l.Domains {
 		switch {
-		case taken[n]:
+		case taken[n], l.Only != nil && !slices.Contains(l.Only, n):
 			ranks[n] = -1
 		case len(l.Partners) > 0 && s.Crashes > ToleratedCrashes && n == s.Failure.Node: // better apart than never running
 			ranks[n] = len(l.Partners) + 1

@@ -54,7 +54,7 @@ func setApp(v *servicestate.Version, p *api.ServiceSpec) (err error) {
 }
 
 func membership(p *api.ServiceMembership) (servicestate.Membership, error) {
-	m, names := servicestate.Membership{Name: p.Name, Service: p.Service}, []string{p.Name, p.Service}
+	m, names := servicestate.Membership{Name: p.Name, Service: p.Service, NetworkOf: p.NetworkOf}, []string{p.Name, p.Service}
 	for _, n := range p.Networks {
 		var aliases []string
 		for _, alias := range n.Aliases {
@@ -112,7 +112,7 @@ func describeApp(p *api.ServiceSpec, v *servicestate.Version) {
 	if v.App.Name == "" {
 		return
 	}
-	p.App = &api.ServiceMembership{Name: v.App.Name, Service: v.App.Service}
+	p.App = &api.ServiceMembership{Name: v.App.Name, Service: v.App.Service, NetworkOf: v.App.NetworkOf}
 	for _, n := range v.App.Networks {
 		p.App.Networks = append(p.App.Networks, &api.ServiceAttachment{Name: n.Name, Aliases: n.Aliases, Internal: n.Internal})
 	}
@@ -136,7 +136,7 @@ func appSettings(v *servicestate.Version) [][2]string {
 	}
 	return [][2]string{{"entrypoint", fmt.Sprintf("%q", v.Spec.Entrypoint)}, {"restart", restartText(v.Restart)},
 		{"cpu limit", fmt.Sprint(v.Spec.MaxCPUs)}, {"memory limit", units.Size(v.Spec.MaxMemory).String()},
-		{"networks", fmt.Sprint(networks)}, {"depends on", fmt.Sprint(dependencies)}}
+		{"networks", fmt.Sprint(networks)}, {"network of", cmp.Or(v.App.NetworkOf, "none")}, {"depends on", fmt.Sprint(dependencies)}}
 }
 
 // joinApp checks that v may follow the current version of s, and completes its dependencies.

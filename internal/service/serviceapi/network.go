@@ -43,6 +43,9 @@ func networkText(m *jobstate.Member) string {
 // setNetwork chooses the network of a new version of s. A service of an application keeps its address for life,
 // because programs such as nginx resolve a name only once.
 func (sv *Server) setNetwork(s *servicestate.Service, v *servicestate.Version, l *proto.Launch, req *api.PutServiceRequest) error {
+	if v.App.NetworkOf != "" {
+		return sv.joinProvider(s, v, l, req)
+	}
 	if v.HostNetwork || v.App.Name == "" {
 		if networkText(&v.Network) != defaultNetwork {
 			return invalid("the settings %s need an application's private network", networkText(&v.Network))
