@@ -61,7 +61,8 @@ func membership(p *api.ServiceMembership) (servicestate.Membership, error) {
 			aliases = append(aliases, strings.ToLower(alias))
 		}
 		slices.Sort(aliases)
-		m.Networks = append(m.Networks, servicestate.Attachment{Name: n.Name, Aliases: slices.Compact(aliases), Internal: n.Internal})
+		aliases = slices.Compact(aliases)
+		m.Networks = append(m.Networks, servicestate.Attachment{Name: n.Name, Aliases: aliases, Internal: n.Internal})
 		names = append(append(names, n.Name), aliases...)
 	}
 	slices.SortFunc(m.Networks, func(a, b servicestate.Attachment) int { return cmp.Compare(a.Name, b.Name) })
