@@ -26,7 +26,7 @@ func (c *Controller) Summaries() (out []Summary) {
 	all, _ := c.recorded("") // the leader reports a record that cannot be read
 	for _, s := range all {
 		sum, waits := Summary{Name: s.Name, VM: s.VM}, false
-		if !s.Removing && !s.Disabled {
+		if !s.Removing && !s.Disabled && s.OneOff == "" {
 			if sum.Wanted = s.Needed(); s.Current.Run.Failed {
 				sum.Wanted = int(s.Wanted)
 			}

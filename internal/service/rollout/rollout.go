@@ -101,6 +101,8 @@ type Planner struct {
 	failure  timer[uint64] // by Failure.Count
 	blocked  timer[uint64] // by the version that is blocked
 
+	oneOffRuns timer[bool] // whether the container of a one-off service runs
+
 	awaitPeers time.Duration // until when the successor of an excused replica may wait for its peers
 	notBefore  time.Duration // when the successor of a replica that a move has excused may start
 	move       move
@@ -140,6 +142,7 @@ func (p *Planner) Step(service *servicestate.Service, in Inputs) Plan {
 	s := step{service.Clone(), in}
 	s.noteWriter()
 	s.dropFenced()
+	p.dropAbandoned(s)
 	p.noteMoves(s)
 	stable, excused := p.judge(s)
 	s.followProvider()
@@ -259,6 +262,7 @@ func (s step) fail(r *servicestate.Replica, why string) {
 		return
 	}
 	if r.Job != 0 {
+		s.noteFailedRun(r)
 		s.countRestarts(1, "a replica "+why)
 	}
 	if s.Crashes++; !s.Current.Proven && s.converted() {
