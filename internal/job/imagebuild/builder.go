@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -116,6 +117,9 @@ func (b *Builder) build(ctx context.Context, s *Spec, name string) (string, erro
 		return "", err
 	}
 	_, needed := d.rewrite(func(image string) string { return image }, "")
+	if slices.ContainsFunc(needed.images, func(base string) bool { return sameRef(base, name) }) {
+		return "", errs.E(errs.Invalid, "", "", "the image would replace its own base, so each build would add to the one before").WithRemedy("another name for the image")
+	}
 	bases, err := b.getBases(ctx, s, &needed)
 	if err != nil {
 		return "", err
@@ -170,6 +174,12 @@ func (b *Builder) getBases(ctx context.Context, s *Spec, n *needs) (map[string]s
 		}
 	}
 	return dirs, nil
+}
+
+func sameRef(a, b string) bool {
+	x, err := userstore.Ref(a)
+	y, _ := userstore.Ref(b)
+	return err == nil && x == y
 }
 
 // withoutCredentials cuts a name that may be USER:PASSWORD@HOST.

@@ -153,6 +153,9 @@ func TestBuild(t *testing.T) {
 		t.Errorf("want one cached step in\n%s", out)
 	}
 	r.has("mounted", "2")
+	if out, _ := r.try("base:latest", Spec{Inline: "FROM base"}); !strings.Contains(out, "its own base") {
+		t.Errorf("an image from itself: %s", out)
+	}
 	for _, v := range []string{"1", "2"} { // no RUN follows, so buildah alone would take the first image from its cache
 		r.build("app", Spec{Args: map[string]string{"V": v}, Inline: "FROM base\nARG V\nENV V=$V"})
 		if c, err := image.Config(r.store.Find("app")); err != nil || !strings.Contains(fmt.Sprint(c.Env), "V="+v) || c.Healthcheck == nil {
