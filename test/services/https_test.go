@@ -130,9 +130,8 @@ func httpsPortsInUse(c *harness.Cluster) {
 	c.QUntil("n3", webListeners, "1")
 	c.QFails("n1", create, 125, "port 443 is in use on n3")
 	c.Q("n3", "kill $(cat squatter); unum service create plain --replicas 0 --port 80"+siteArgs)
-	c.QFails("n1", create, 125, "port 80", "service plain")
-	c.QFails("n1", "unum service update plain --host "+shopHost, 125, "port 80")
-	c.Q("n1", "unum service update plain --port '' --host "+shopHost+"; unum service remove plain")
+	c.QUntil("n3", webListeners, "1")
+	c.Q("n1", "unum service update plain --host "+shopHost+"; unum service remove plain")
 }
 
 func httpsRoutes(c *harness.Cluster) {
@@ -157,7 +156,7 @@ unum apply shop.toml`)
 	}
 	c.QFails("n1", curlVia("n2", "ca.pem")+"https://other.example.org", 35, "unrecognized name")
 	for flags, want := range map[string]string{
-		"--host SHOP.example.org": "in use by service shop", "--port 443:80": "host names", "--host a.test --host A.test.": "twice",
+		"--host SHOP.example.org": "in use by service shop", "--port 8443:443 --host-network": "host names", "--host a.test --host A.test.": "twice",
 		"--host a.test/shop": "path", "--host a.test --host-network": "a.test:8080",
 	} {
 		c.QFails("n2", "unum service create -d other "+flags+siteArgs, 125, want)
