@@ -36,6 +36,7 @@ var noLimits = []string{
 	"internal/fs/client/session.seqShift",
 	"internal/fs/meta.xattr*", "internal/fs/meta.list*", "internal/fs/meta.tag*", "internal/fs/meta.Rename*", "internal/fs/meta.CreateTmpfile", "internal/fs/meta.RetireForce", "internal/fs/meta.LockEnd",
 	"internal/base/wire.major*",
+	"internal/service/proxy/sniff.record*", "internal/service/proxy/sniff.messageClientHello", "internal/service/proxy/sniff.extensionServerName", "internal/service/proxy/sniff.nameTypeHost",
 }
 
 // A limit is one row of the list.

@@ -151,12 +151,15 @@ func (j *jobParts) open(above jobHooks) (err error) {
 	return nil
 }
 
+// uptimeWait bounds the request for a node's uptime, because a node that has just died must not delay a failover.
+const uptimeWait = time.Second
+
 // uptimeOf implements home.Config.Uptime.
 func (j *jobParts) uptimeOf(ctx context.Context, n ids.Node) (time.Duration, bool) {
 	if !j.tracker.Alive(n) {
 		return 0, false
 	}
-	ctx, cancel := context.WithTimeout(ctx, time.Second) // a node that has just died must not delay a failover
+	ctx, cancel := context.WithTimeout(ctx, uptimeWait)
 	defer cancel()
 	var report members.Report
 	_, err := j.ep.Call(ctx, n, members.MethodReport, nil, nil, &report)
