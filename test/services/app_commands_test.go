@@ -73,6 +73,7 @@ func appRunEnds(c harness.ImageLab) {
 
 	// The daemon that serves the caller cannot remove the service, so the controller does.
 	c.Says(begin, "")
+	c.Must("n2", "grep once "+blogData+"log") // n1 commits the line for this reader
 	c.Lab("kill", "n1")
 	c.Lab("start", "n1")
 	c.AwaitService("n1", "blog-web", "running", func(s view.ServiceJSON) bool { return s.State == "running" })
@@ -81,8 +82,8 @@ func appRunEnds(c harness.ImageLab) {
 }
 
 func appCrashLoop(c harness.ImageLab) {
-	c.Says(`echo 'services: {web: {image: "`+"'$app'"+`", user: "0", restart: always, volumes: ["n:/n"], command: ["echo >> /n/n; echo run $$(busybox wc -l < /n/n); exit 1"]}}
-volumes: {n: }' > loop.yaml; $zora apply -d --name loop loop.yaml >&2`, "")
+	c.Says(`echo 'services: {web: {image: "`+"'$app'"+`", user: "0", restart: always, volumes: ["count:/n"], command: ["echo >> /n/n; echo run $$(busybox wc -l < /n/n); exit 1"]}}
+volumes: {count: }' > loop.yaml; $zora apply -d --name loop loop.yaml >&2`, "")
 	c.AwaitService("n1", "loop-web", "failing", func(s view.ServiceJSON) bool { return s.Restarts >= 7 })
 	c.Says("$zora app logs loop 2>&1 | grep -o 'run [1-7]$\\|the next 1 is not shown'; $zora app remove loop >&2", "run 1\nthe next 1 is not shown\nrun 3\nrun 4\nrun 5\nrun 6\nrun 7\n")
 }
