@@ -153,6 +153,19 @@ func appTerminal(u *harness.ConsoleUser) {
 	}
 	enter(u, "busybox seq 100000; echo end=$?") // more than the server sends ahead
 	seeInTerminal(u, "end=0")
+
+	enter(u, "kept=42")
+	fill(u, "command", "sh")
+	u.OK(u.Browser.Press("Enter"))
+	see(u, "This ends the shell")
+	click(u, "Cancel")
+	u.OK(u.Browser.Eval(`document.querySelector(".xterm textarea").focus()`, nil))
+	enter(u, "echo first=$kept.")
+	seeInTerminal(u, "first=42.")
+	click(u, "Reconnect", "Reconnect")
+	u.OK(u.Browser.Await(`!document.querySelector(".xterm-rows").innerText.includes("first")`))
+	enter(u, "echo second=$kept.")
+	seeInTerminal(u, "second=.")
 	enter(u, "exit 3")
 	see(u, "The command has ended with exit code 3")
 
@@ -160,6 +173,7 @@ func appTerminal(u *harness.ConsoleUser) {
 	fill(u, "user", "4834")
 	click(u, "Reconnect")
 	seeInTerminal(u, "4834")
+	see(u, "disconnected")
 	fill(u, "command", "no-such-shell")
 	click(u, "Reconnect")
 	seeInTerminal(u, "no-such-shell")
@@ -176,6 +190,9 @@ func appTerminal(u *harness.ConsoleUser) {
 		awaitSleepers(u, 1)
 		end()
 		awaitSleepers(u, 0)
+	}
+	if n := u.Browser.Prompts(); n != 1 {
+		u.T.Errorf("the browser has asked %d times before leaving, but only one terminal was connected then", n)
 	}
 }
 

@@ -40,13 +40,20 @@ func stopApp(ctx context.Context, _ *request, user app.User, a *app.App) (outcom
 }
 
 func startApp(ctx context.Context, _ *request, user app.User, a *app.App) (outcome, error) {
-	_, err := user.Start(ctx, a)
-	return outcome{Text: "the application is starting"}, err
+	started, err := user.Start(ctx, a)
+	return outcome{Text: "the application is starting", Warnings: remarksOf(started)}, err
 }
 
 func restartApp(ctx context.Context, _ *request, user app.User, a *app.App) (outcome, error) {
-	_, err := user.Restart(ctx, a)
-	return outcome{Text: "the restart has begun"}, err
+	started, err := user.Restart(ctx, a)
+	return outcome{Text: "the restart has begun", Warnings: remarksOf(started)}, err
+}
+
+func remarksOf(started []app.Started) (remarks []string) {
+	for _, s := range started {
+		remarks = append(remarks, s.Change.Remarks...)
+	}
+	return remarks
 }
 
 // removeApp deletes volumes only if the parameters "volume" name exactly those that the removal would delete. An apply

@@ -21,6 +21,9 @@ import (
 // hangLimit ends a wait for the browser. It says nothing about speed.
 const hangLimit = 90 * time.Second
 
+// promptID is the ID of the calls that accept a prompt. Nobody waits for their replies.
+const promptID = 1 << 30
+
 // Browser is Chromium with one page. Its methods are not safe for concurrent use.
 type Browser struct {
 	// Downloads is the directory that receives them.
@@ -33,8 +36,9 @@ type Browser struct {
 	lastID  int
 	session string
 
-	mu     sync.Mutex
-	errors []string
+	mu      sync.Mutex
+	errors  []string
+	prompts int
 }
 
 type message struct {
@@ -103,7 +107,7 @@ func (b *Browser) attach() error {
 		return err
 	}
 	b.session = target.SessionID
-	return errors.Join(b.call("Runtime.enable", nil, nil), b.call("Log.enable", nil, nil), b.Resize(1280, 800))
+	return errors.Join(b.call("Runtime.enable", nil, nil), b.call("Log.enable", nil, nil), b.call("Page.enable", nil, nil), b.Resize(1280, 800))
 }
 
 // Close kills the browser.
@@ -122,14 +126,32 @@ func (b *Browser) read(out *os.File) {
 		if err != nil || json.Unmarshal(text[:len(text)-1], &m) != nil {
 			return
 		}
-		if m.ID != 0 {
+		if m.ID != 0 && m.ID != promptID {
 			b.replies <- m
+		} else if m.Method == "Page.javascriptDialogOpening" {
+			b.acceptPrompt(m.SessionID)
 		} else if isError(m) {
 			b.mu.Lock()
 			b.errors = append(b.errors, string(m.Params))
 			b.mu.Unlock()
 		}
 	}
+}
+
+// acceptPrompt confirms the browser's own question before a page is left, which blocks the navigation.
+func (b *Browser) acceptPrompt(session string) {
+	b.mu.Lock()
+	b.prompts++
+	b.mu.Unlock()
+	text, _ := json.Marshal(message{ID: promptID, SessionID: session, Method: "Page.handleJavaScriptDialog", Params: []byte(`{"accept":true}`)})
+	b.in.Write(append(text, 0)) // the blocked call reports a failure
+}
+
+// Prompts returns how often the browser has asked whether to leave a page.
+func (b *Browser) Prompts() int {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.prompts
 }
 
 // isError recognizes exceptions, console.error and violations of the content security policy. A failed request is not

@@ -1,6 +1,7 @@
 // What the documents of a terminal and of a screen share: the frame, and the life of their WebSocket.
 
 import { Failure, get, openSocket } from "./api.js";
+import { ask } from "./dialogs.js";
 import { h, render } from "./dom.js";
 import { visible } from "./format.js";
 import { applyTheme } from "./theme.js";
@@ -14,16 +15,18 @@ export const name = new URLSearchParams(location.search).get("name") ?? "";
  * @property {string} kind "Terminal" or "Screen"
  * @property {HTMLElement} display fills the window
  * @property {HTMLElement[]} controls
+ * @property {string} [loss] says what ends with the connection, if the user is to confirm that
  * @property {() => string} path of the next WebSocket
  * @property {(socket: WebSocket) => void} attach takes over the binary messages, once the server has accepted
  */
 
 /** Builds the page, and returns the function that connects. The user can connect again at any time. @param {Remote} remote */
-export function remotePage({ kind, display, controls, path, attach }) {
+export function remotePage({ kind, display, controls, loss, path, attach }) {
   const state = h("span", { role: "status" });
   const report = h("div", { role: "alert" });
   /** @type {WebSocket | undefined} */
   let current;
+  const needsConfirmation = () => loss !== undefined && current?.readyState === WebSocket.OPEN;
 
   function connect() {
     current?.close();
@@ -51,8 +54,9 @@ export function remotePage({ kind, display, controls, path, attach }) {
   }
 
   /** @param {Event} event */
-  function submit(event) {
+  async function submit(event) {
     event.preventDefault();
+    if (needsConfirmation() && !(await ask({ title: "Reconnect?", content: h("p", {}, loss), verb: "Reconnect", danger: true }))) return;
     connect();
   }
   applyTheme();
@@ -60,6 +64,9 @@ export function remotePage({ kind, display, controls, path, attach }) {
   const form = h("form", { class: "actions", autocomplete: "off", onsubmit: submit }, controls, h("button", {}, "Reconnect"));
   document.body.replaceChildren(h("main", { class: "remote" },
     heading(h("span", { class: "title" }, kind, h("span", { class: "name" }, visible(name)), state), form), report, display));
+  addEventListener("beforeunload", (event) => { // Ctrl-W erases a word in a shell, but the browser closes the tab
+    if (needsConfirmation()) event.preventDefault();
+  });
   addEventListener("pagehide", () => current?.close()); // the browser may keep the document for its Back button
   return connect;
 }

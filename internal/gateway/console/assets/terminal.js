@@ -59,7 +59,10 @@ function path() {
   return `services/${encodeURIComponent(name)}/terminal?${query}`;
 }
 
-const connect = remotePage({ kind: "Terminal", display: h("div", { class: "display padded" }, holder), controls: [command, user], path, attach });
+const connect = remotePage({
+  kind: "Terminal", display: h("div", { class: "display padded" }, holder), controls: [command, user], path, attach,
+  loss: "This ends the shell and the command that runs in it.",
+});
 terminal.loadAddon(fit);
 terminal.open(holder);
 terminal.onData((text) => sendInput(new TextEncoder().encode(text)));
