@@ -1400,7 +1400,7 @@ type Service struct {
 	Name             string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Uid              uint32                 `protobuf:"varint,2,opt,name=uid,proto3" json:"uid,omitempty"` // of the owner, on this machine
 	Owner            string                 `protobuf:"bytes,3,opt,name=owner,proto3" json:"owner,omitempty"`
-	State            string                 `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"` // running, starting, updating, degraded, failed, completed, exited, stopping, stopped or removing
+	State            string                 `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"` // running, starting, updating, unhealthy, degraded, failed, completed, exited, stopping, stopped or removing
 	Wanted           uint32                 `protobuf:"varint,5,opt,name=wanted,proto3" json:"wanted,omitempty"`
 	Healthy          uint32                 `protobuf:"varint,6,opt,name=healthy,proto3" json:"healthy,omitempty"`
 	Version          uint64                 `protobuf:"varint,7,opt,name=version,proto3" json:"version,omitempty"`
