@@ -100,6 +100,7 @@ type plan struct {
 
 	recordTime  time.Time // of the last apply, by the clock of the user's machine
 	replaced    []string  // the names whose copies are set aside
+	kept        []string  // the sources whose local files are recorded, but not copied
 	asideSuffix string
 }
 
@@ -148,7 +149,7 @@ func (p *plan) add(ctx context.Context, top string) error {
 			return errs.E(errs.NotSupported, "", local, "it cannot be copied; mount it by its absolute path")
 		case name == top || p.sources[name] == nil && name != recordName && name != originName:
 			seen[name] = true
-			return p.compare(name, local)
+			return p.compare(name, local, slices.Contains(p.kept, top))
 		case e.IsDir():
 			return fs.SkipDir
 		}
@@ -170,13 +171,17 @@ func (p *plan) add(ctx context.Context, top string) error {
 	return err
 }
 
-func (p *plan) compare(name, local string) error {
+// compare records a local file and, unless keep is set, plans to copy its changes.
+func (p *plan) compare(name, local string, keep bool) error {
 	was := p.copied[name]
 	now, err := describe(machine{}, local, was)
 	if err != nil || now.Sum == special || now.Sum == missing {
 		return err
 	}
-	if p.copied[name] = now; now.Sum == was.Sum {
+	if p.copied[name] = now; keep {
+		return nil
+	}
+	if now.Sum == was.Sum {
 		if now.Mode != was.Mode && p.exists(name) {
 			p.steps = append(p.steps, step{name, local, true})
 		}

@@ -119,6 +119,22 @@ func (p *plan) setAside(record map[string]state) error {
 	return nil
 }
 
+// WritableCopies returns the relative paths whose copies are writable in the placed mounts of an application's service.
+func WritableCopies(app string, placed []string) (paths []string) {
+	list, _ := mounts.ParseAll(placed) // the daemon has accepted them
+	for _, m := range list {
+		if m.Source != Volume(app) || m.ReadOnly {
+			continue
+		}
+		path := strings.ReplaceAll(m.Subpath, "_parent/", "../")
+		if !strings.HasPrefix(path, "../") {
+			path = "./" + path
+		}
+		paths = append(paths, path)
+	}
+	return paths
+}
+
 // checkResets looks for writable paths whose local files the application would not see, as it would under Docker. Before
 // a start, each gets a remark, and one that the user has deleted or restored needs a Choice.
 func (p *plan) checkResets(ctx context.Context, project Project) error {
@@ -146,6 +162,7 @@ func (p *plan) checkResets(ctx context.Context, project Project) error {
 		flag, there := "--replace-data "+path, filepath.Join(p.dir, top)
 		switch {
 		case !differs && (reset != deleted || len(p.recorded(top)) == 1 && p.copied[top].Sum == directory): // the two are equal
+			continue
 		case !project.Idle:
 			p.remarks = append(p.remarks, fmt.Sprintf("%s was %s, but the application continues with %s; to replace that, run unum app stop %s and apply with %s",
 				s.local, reset, there, project.App, flag))
@@ -159,6 +176,9 @@ func (p *plan) checkResets(ctx context.Context, project Project) error {
 			}
 			p.remarks = append(p.remarks, fmt.Sprintf("the application continues with its data in %s, not with %s; to start from the latter, stop it and apply with %s",
 				there, s.local, flag))
+		}
+		if reset != "" { // parts of a backup, such as an old log, would damage the data
+			p.kept = append(p.kept, top)
 		}
 	}
 	if len(undecided) > 0 {

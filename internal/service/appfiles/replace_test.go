@@ -21,6 +21,7 @@ func awaitNextTick() {
 func TestResetData(t *testing.T) {
 	const kept, aside = "grep damaged v/data/db; ls v/data/wal", "; grep damaged v/data.replaced-19700101-000001/db; test ! -e v/data/wal"
 	const restore, refused, continues = "rm -r p/data; cp -a b p/data", "--replace-data ./data to start", "continues with its data in"
+	const restoreLater, unmerged = restore + "; echo 3 | tee p/data/db p/data/conf p/data/old-wal", kept + "; grep 1 v/data/conf; test ! -e v/data/old-wal"
 	replace := Choice{Replace: []string{"./data"}, Time: time.Unix(1, 0)}
 	for name, c := range map[string]struct {
 		change     string
@@ -36,8 +37,8 @@ func TestResetData(t *testing.T) {
 		"restored in place":   {change: "cp -p b/db p/data/db", says: refused, then: kept},
 		"deleted":             {change: "rm -r p/data", says: refused, then: kept},
 		"emptied":             {change: "rm p/data/*", says: refused, then: kept},
-		"restored, running":   {change: restore, running: true, says: "unum app stop shop and apply with --replace-data ./data", then: kept},
-		"restored, keep":      {change: restore, choice: Choice{Keep: true}, says: continues, then: kept},
+		"restored, running":   {change: restoreLater, running: true, says: "unum app stop shop and apply with --replace-data ./data", then: unmerged},
+		"restored, keep":      {change: restoreLater, choice: Choice{Keep: true}, says: continues, then: unmerged},
 		"deleted, keep":       {change: "rm -r p/data", choice: Choice{Keep: true}, says: continues, then: kept},
 		"restored, replace":   {change: restore, choice: replace, says: "moves to", then: "diff -r b v/data" + aside},
 		"other data, replace": {change: "echo 5 > p/data/db", choice: replace, says: "moves to", then: "grep 5 v/data/db" + aside},
@@ -68,6 +69,9 @@ func TestResetData(t *testing.T) {
 			sh(t, "grep 1 v/other; "+c.then)
 			if _, again := apply(Choice{}, false); (again == nil) != (c.says != refused) {
 				t.Errorf("after %v, the next apply: %v", err, again)
+			}
+			if c.then == unmerged {
+				sh(t, unmerged)
 			}
 		})
 	}
