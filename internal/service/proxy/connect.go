@@ -131,11 +131,12 @@ func (pt *port) connect(ctx context.Context, client netip.Addr, abandoned func()
 		if time.Since(began) >= pt.proxy.wait && abandoned() { // such requests would pile up during a long outage
 			break
 		}
-		if req.anyHealth && len(out) > 0 && !slices.ContainsFunc(pt.routes.Load().targets, func(t *target) bool { return !slices.Contains(out, t) }) {
+		allOut := len(out) > 0 && !slices.ContainsFunc(pt.routes.Load().targets, func(t *target) bool { return !slices.Contains(out, t) })
+		if req.anyHealth && allOut {
 			return leg{}, notListening
 		}
 		tryNext()
-		if !req.anyHealth && len(out) > 0 && (len(trying) == 0 || time.Since(began) > healthyWait) {
+		if !req.anyHealth && len(out) > 0 && (allOut || time.Since(began) > healthyWait) {
 			req.anyHealth, out = true, nil
 			tryNext()
 		}

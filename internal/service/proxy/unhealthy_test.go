@@ -43,6 +43,17 @@ func TestUnhealthyReplicasServeOnlyWithoutAHealthyOne(t *testing.T) {
 		allGet(letter)
 	}
 
+	for _, pt := range r.nodes[1].allPorts() { // as if other connections kept failing for a moment
+		for _, target := range pt.routes.Load().targets {
+			if target.Node == 3 {
+				target.failed.Store(new(time.Now().Add(2 * retryAfter)))
+			}
+		}
+	}
+	if got := r.letter(r.dial(1)); got != "b" {
+		t.Errorf("after a failure of the healthy replica: %q", got)
+	}
+
 	r.nodes[3].frozen.Lock()
 	defer r.nodes[3].frozen.Unlock()
 	if got := r.letter(r.dial(1)); got != "a" {
