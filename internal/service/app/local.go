@@ -81,9 +81,14 @@ func (l Local) Place(ctx context.Context, a *compose.App, specs []*api.ServiceSp
 		if err != nil {
 			return nil, err
 		}
-		project.Idle = !slices.ContainsFunc(services, func(s *api.Service) bool {
-			return s.Uid == u.UID && s.Spec.GetApp().GetName() == a.Name && !slices.Contains([]string{"stopped", "completed", "exited"}, s.State)
-		})
+		project.Idle = !slices.ContainsFunc(services, func(s *api.Service) bool { return s.Uid == u.UID && mayUseFiles(s, a.Name) })
 	}
 	return appfiles.Place(ctx, l.Daemon, project, specs, dryRun)
+}
+
+// mayUseFiles reports whether a service is active, and belongs to an application or mounts its relative paths, as a
+// one-off container does.
+func mayUseFiles(s *api.Service, app string) bool {
+	related := s.Spec.GetApp().GetName() == app || slices.Contains(s.Volumes, appfiles.Volume(app))
+	return related && !slices.Contains([]string{"stopped", "completed", "exited"}, s.State)
 }

@@ -2,10 +2,13 @@ package app
 
 import (
 	"context"
+	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/service/appfiles"
 )
 
 // Started is a service that Start or Restart has dealt with.
@@ -61,16 +64,28 @@ func (u User) Restart(ctx context.Context, a *App, names ...string) ([]Started, 
 
 // start starts services in their order, and restarts those among them that are in restart.
 func (u User) start(ctx context.Context, services, restart []*api.Service) (started []Started, _ error) {
-	changed := map[string]bool{}
 	for _, s := range services {
-		after := slices.ContainsFunc(s.Spec.DependsOn, func(d *api.ServiceDependency) bool { return changed[d.Service] })
-		change, err := u.Daemon.Services.Start(ctx, &api.StartServiceRequest{Name: s.Name, Restart: slices.Contains(restart, s), AfterDependencies: after})
+		change, err := u.Daemon.Services.Start(ctx, &api.StartServiceRequest{Name: s.Name, Restart: slices.Contains(restart, s)})
 		if err != nil {
 			return started, errs.Wrap(err, "start service", s.Name)
 		}
-		started, changed[s.Name] = append(started, Started{s, change}), len(change.Differences) > 0
+		if len(change.Differences) > 0 {
+			change.Remarks = append(change.Remarks, remarkOnCopies(s)...)
+		}
+		started = append(started, Started{s, change})
 	}
 	return started, nil
+}
+
+// remarkOnCopies says that a service does not see local data which the user may have restored or deleted.
+func remarkOnCopies(s *api.Service) []string {
+	app, dir := s.Spec.GetApp().GetName(), s.Source.GetDir()
+	paths := appfiles.WritableCopies(app, s.Spec.Mounts)
+	if len(paths) == 0 || len(dir) == 0 {
+		return nil
+	}
+	return []string{fmt.Sprintf("service %s continues with its copy of %s, not with the files in %s; to start from those, run unum app stop %s and unum apply --replace-data %s",
+		s.Name, strings.Join(paths, ", "), dir, app, strings.Join(paths, " --replace-data "))}
 }
 
 // withDependencies returns services and all that they depend on, each after its dependencies.

@@ -72,13 +72,16 @@ func (c *Controller) mustLeave(s *Status, n ids.Node) bool {
 	return !s.VM && s.OneOff == "" && n != 0 && (pin != 0 && n != pin || c.cfg.Cluster.Drained(n) || n != s.Current.Home && c.cfg.Scheduler.Reclaimed(n))
 }
 
-// planMoves sets Observation.Move. It first makes sure that a node could take the successor, because some services
-// stop the old replica first.
+// planMoves sets Observation.Unwanted and Move. It first makes sure that a node could take the successor, because some
+// services stop the old replica first.
 func (l *term) planMoves(ctx context.Context, s *Status, t *tracked) {
 	var moving []ids.Job
 	for _, r := range s.Replicas {
-		if !r.Retiring && !r.Replace && l.mustLeave(s, s.Observed[r.Job].Node) {
-			moving = append(moving, r.Job)
+		if o := s.Observed[r.Job]; !r.Retiring && l.mustLeave(s, o.Node) {
+			o.Unwanted = true
+			if s.Observed[r.Job] = o; !r.Replace {
+				moving = append(moving, r.Job)
+			}
 		}
 	}
 	var crowding map[ids.Node]int

@@ -1,6 +1,8 @@
 package rollout
 
 import (
+	"slices"
+
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/service/servicestate"
 )
@@ -37,6 +39,10 @@ func (s step) release() bool {
 			s.Awaits = ""
 			s.fail(&servicestate.Replica{Version: v.Number}, "was not started: its dependency "+d.Service+" "+why)
 			return false
+		case s.onTrial(v.Number) && s.needsPreviousVersion(outgoing) && s.staysUnmet(d, map[string]bool{}):
+			s.Awaits = ""
+			s.fail(&servicestate.Replica{Version: v.Number}, "was not started: its dependency "+d.Service+" "+why+", and the old version needs a new replica")
+			return false
 		case s.Awaits == "":
 			s.Awaits = "its dependency " + d.Service + " " + why
 		}
@@ -45,6 +51,26 @@ func (s step) release() bool {
 		v.Run.Released, v.Failed = true, false
 	}
 	return v.Run.Released
+}
+
+// needsPreviousVersion reports whether a waiting update has lost its last old replica, or keeps one from leaving its node.
+func (s step) needsPreviousVersion(outgoing []*servicestate.Replica) bool {
+	was := s.Previous
+	return was != nil && wasRunning(was) && (was.Run.Released || len(was.DependsOn) == 0) &&
+		(len(outgoing) == 0 || slices.ContainsFunc(outgoing, s.mustMove))
+}
+
+// staysUnmet reports whether d needs the health of a service that stays unhealthy, directly or through waiting services.
+func (s step) staysUnmet(d servicestate.Dependency, visited map[string]bool) bool {
+	peer := s.in.Peers[d.Service]
+	switch p := peer.Service; {
+	case p == nil, p.Owner != s.Owner, visited[d.Service]:
+		return false
+	case p.Awaits != "" && !p.Current.Run.Released:
+		visited[d.Service] = true
+		return slices.ContainsFunc(p.Current.DependsOn, func(d servicestate.Dependency) bool { return s.staysUnmet(d, visited) })
+	}
+	return d.Condition == servicestate.Healthy && !d.Optional && StaysUnhealthy(peer.Service) && !peer.offers(d.Condition)
 }
 
 // judgeDependency says whether d is met, or why not. serving says that an older version of the dependent service runs.

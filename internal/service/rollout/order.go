@@ -25,7 +25,7 @@ type order struct {
 // delay describes the dependencies that a version lacks.
 type delay struct {
 	why      string // names the first; "": none is missing
-	starting bool   // the container of one still has time to become healthy
+	starting bool   // the container of one still has time to become healthy, or runs to its completion
 }
 
 // orderStarts reports whether a new replica may start, if one is wanted, and returns Plan.Cleared.
@@ -81,12 +81,15 @@ func (s step) delayOf(dependencies []servicestate.Dependency, visited map[string
 		if p == nil || p.Owner != s.Owner || p.Removing || p.Wanted == 0 || p.Current.Run.Failed {
 			continue
 		}
-		if d.Condition != servicestate.Completed && p.Needed() > 0 {
-			if peer.offers(d.Condition) || p.Crashes > ToleratedCrashes {
+		if d.Condition == servicestate.Healthy && (StaysUnhealthy(p) || d.Optional && peer.has(failsCheck)) {
+			d.Condition = servicestate.Started
+		}
+		if oneShot := d.Condition == servicestate.Completed; p.Needed() > 0 || oneShot && len(p.Replicas) > 0 {
+			if !oneShot && peer.offers(d.Condition) || p.Crashes > ToleratedCrashes {
 				continue
 			}
 			all.why = cmp.Or(all.why, "its dependency "+d.Service+" "+unmet(d.Condition))
-			all.starting = all.starting || peer.has(func(_ servicestate.Replica, o Observation) bool { return o.Starting })
+			all.starting = all.starting || peer.has(func(_ servicestate.Replica, o Observation) bool { return o.Starting || oneShot && o.Runs() })
 		}
 		if !visited[d.Service] {
 			visited[d.Service] = true
@@ -96,6 +99,8 @@ func (s step) delayOf(dependencies []servicestate.Dependency, visited map[string
 	}
 	return all
 }
+
+func failsCheck(r servicestate.Replica, o Observation) bool { return r.Unhealthy || o.Failing }
 
 // offers reports whether a replica of any version meets the condition Started or Healthy.
 func (p Peer) offers(c servicestate.Condition) bool {

@@ -160,3 +160,17 @@ func TestAnApplicationsUpdateSurvivesSomeExits(t *testing.T) {
 		})
 	}
 }
+
+func TestAMoveExcusesOnlyTheMigrationThatItInterrupts(t *testing.T) {
+	w := newShop(t)
+	server := &servicestate.Service{Wanted: 1, Replicas: []servicestate.Replica{{Job: 98, Replace: true, Retiring: true}}} // it is slow to stop
+	server.Current.App, server.Current.DependsOn = w.s.Current.App, []servicestate.Dependency{{Service: w.s.Name, Condition: servicestate.Completed}}
+	w.in.Peers["server"] = Peer{Service: server}
+	w.db.Service.Replicas[0] = servicestate.Replica{Job: 99, Replace: true, Retiring: true}
+	w.run(1)
+	w.db.Service.Replicas[0] = servicestate.Replica{Job: 99}
+	for range 2 {
+		w.crash(time.Second, 0)
+		w.wantStartsAfter(10, 2)
+	}
+}

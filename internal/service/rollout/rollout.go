@@ -66,7 +66,8 @@ type Observation struct {
 	Starting  bool   // it is unhealthy, but its container still has time to start, or its node's daemon is restarting
 	Failing   bool   // its container's health command has used up its retries
 	Silent    bool   // its node is down or cut off
-	Move      bool   // it should leave its node, and another could take it
+	Move      bool   // it should leave its node, and another could take it; not repeated once Replica.Replace is set
+	Unwanted  bool   // it must leave its node, as in a drain
 
 	Restarts uint64 // of its job
 	Past     string // the cause of the latest
@@ -353,7 +354,7 @@ func (s step) leastUseful(replicas []*servicestate.Replica) *servicestate.Replic
 	}
 	use := func(r *servicestate.Replica) []int {
 		o := s.in.Replicas[r.Job]
-		return []int{bit(o.Condition == Healthy), bit(o.Condition == Unknown), bit(r.Ready), bit(!r.Replace), -sharing[o.Node]}
+		return []int{bit(o.Condition == Healthy), bit(o.Condition == Unknown), bit(r.Ready), bit(!r.Replace), bit(!o.Unwanted), -sharing[o.Node]}
 	}
 	return slices.MinFunc(replicas, func(a, b *servicestate.Replica) int { return slices.Compare(use(a), use(b)) })
 }

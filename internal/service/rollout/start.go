@@ -18,13 +18,11 @@ func Resume(s *servicestate.Service) bool {
 	return s.Wanted > 0
 }
 
-// ReplaceAll gives each replica a successor of the current version. With afterDependencies, the replicas keep running
-// until the service's dependencies are met again.
-func ReplaceAll(s *servicestate.Service, afterDependencies bool) {
+// ReplaceAll gives each replica a successor of the current version. The successors wait for their dependencies as
+// after a drain, and so for a bounded time.
+func ReplaceAll(s *servicestate.Service) {
 	for i := range s.Replicas {
 		s.Replicas[i].Replace = true
 	}
-	if s.Crashes = 0; afterDependencies {
-		s.Current.Run.Released = false
-	}
+	s.Crashes = 0
 }

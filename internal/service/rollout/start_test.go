@@ -17,17 +17,22 @@ func TestResumeRestoresTheReplicas(t *testing.T) {
 	}
 }
 
-func TestARestartKeepsServingUntilTheDependenciesAreMet(t *testing.T) {
-	w := newWorld(t, 2, "good")
-	w.wantSettled(1)
-	w.s.Current.DependsOn = []servicestate.Dependency{{Service: "missing"}}
-	ReplaceAll(w.s, true)
-	if w.run(100); len(w.starts) != 2 || w.serving() != 2 {
-		t.Fatalf("%d starts: %+v", len(w.starts), w.s)
-	}
-	w.s.Current.DependsOn = nil
-	if w.wantSettled(1); len(w.starts) != 4 {
-		t.Errorf("%d starts", len(w.starts))
+func TestARestartWaitsForAMigrationButNeverStaysDown(t *testing.T) {
+	for name, end := range map[string]func(chain){
+		"completes": func(c chain) { c.migrate.exit(true); c.run(5) },
+		"fails":     func(c chain) { c.migrate.exit(false); c.run(5) },
+		"hangs":     func(c chain) { c.run(60) },
+	} {
+		c := runningChain(t)
+		ReplaceAll(c.db.s)
+		Resume(c.migrate.s)
+		ReplaceAll(c.web.s)
+		if c.run(30); len(c.migrate.starts) != 2 || len(c.web.starts) != 1 {
+			t.Fatalf("the migration started at %v, and the server at %v", c.migrate.starts, c.web.starts)
+		}
+		if end(c); len(c.web.starts) != 2 {
+			t.Errorf("after a migration that %s, the server awaits %q", name, c.web.s.Awaits)
+		}
 	}
 }
 

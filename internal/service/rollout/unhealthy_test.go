@@ -92,3 +92,78 @@ func TestOnlyARequiredHealthConditionWaitsForAnUnhealthyDependency(t *testing.T)
 		}
 	}
 }
+
+func TestAMissedObservationGivesUpNoHealthyReplica(t *testing.T) {
+	w := newWorld(t, 2, "good").withComposeDefaults()
+	w.wantSettled(1)
+	w.update("sick")
+	w.withComposeDefaults().run(1)
+	w.in.Replicas[3] = Observation{Condition: Unhealthy, Failing: true}
+	w.run(60)
+	w.in.Replicas[1], w.in.Replicas[2] = Observation{}, Observation{}
+	w.decide()
+	if w.run(pastTimeout); w.s.Current.Number != 1 || len(w.starts) != 3 {
+		t.Errorf("replicas started at %v: %+v", w.starts, w.s)
+	}
+}
+
+func TestOnlyADrainTakesAnUnhealthySuccessorAtLast(t *testing.T) {
+	for _, drain := range []bool{false, true} {
+		w := newWorld(t, 2, "good").withComposeDefaults()
+		w.wantSettled(1)
+		w.mayPause = drain
+		w.in.Replicas[1] = Observation{Condition: Healthy, Unwanted: drain}
+		ReplaceAll(w.s)
+		run := func(seconds int) {
+			for range seconds {
+				w.run(1)
+				for job, o := range w.in.Replicas {
+					if job > 2 {
+						o.Why, o.Failing = "hangs", true
+						w.in.Replicas[job] = o
+					}
+				}
+			}
+		}
+		if run(300); w.serving() != 2 {
+			t.Errorf("drain %v, at first: %+v", drain, w.s)
+		}
+		if run(pastTimeout); int(w.serving()) != 2-bit(drain) || w.in.Replicas[2].Condition != Healthy {
+			t.Errorf("drain %v, at last: %+v", drain, w.s)
+		}
+	}
+}
+
+// sickChain is a running chain whose database has since become unhealthy, and is kept.
+func sickChain(t *testing.T) chain {
+	c := runningChain(t)
+	c.db.withComposeDefaults().s.Current.Health = "sick"
+	c.run(60)
+	return c
+}
+
+func TestAKeptUnhealthyDependencyDelaysNoSuccessor(t *testing.T) {
+	c := sickChain(t)
+	ReplaceAll(c.web.s)
+	if c.run(5); len(c.web.starts) != 2 {
+		t.Errorf("the server awaits %q", c.web.s.Awaits)
+	}
+}
+
+func TestAWaitingUpdateGivesWayToTheOldVersion(t *testing.T) {
+	for _, d := range []servicestate.Dependency{{Service: "db", Condition: servicestate.Healthy}, {Service: "migrate", Condition: servicestate.Completed}} {
+		for _, old := range []Observation{{Condition: Ended, Exited: true}, {Condition: Healthy, Move: true, Unwanted: true}} {
+			c := sickChain(t)
+			Resume(c.migrate.s)
+			c.web.update("good")
+			c.web.s.Current.DependsOn = []servicestate.Dependency{d}
+			if c.run(100); c.web.s.Current.Number != 2 {
+				t.Fatalf("the update does not wait for %s: %+v", d.Service, c.web.s)
+			}
+			c.web.in.Replicas[1] = old
+			if c.run(100); c.web.s.Current.Number != 1 || len(c.web.starts) != 2 || c.web.serving() != 1 {
+				t.Errorf("waiting for %s, after %+v: %+v", d.Service, old, c.web.s)
+			}
+		}
+	}
+}

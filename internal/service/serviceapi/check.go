@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/service/controller"
 	"github.com/unum-os/unum/internal/service/secret"
 	"github.com/unum-os/unum/internal/service/servicestate"
@@ -43,6 +44,12 @@ func invalid(format string, args ...any) error { return errs.E(errs.Invalid, "",
 func (sv *Server) check(ctx context.Context, was, s *servicestate.Service, others siblings) error {
 	if was.Mod == 0 {
 		if err := sv.checkName(s.Name); err != nil {
+			return err
+		}
+	}
+	if startsSoleWriter(was, s) {
+		all, err := sv.siblings(s, &api.PutServiceRequest{}) // not every caller has read them
+		if err = cmp.Or(err, all.checkNoDuplicate(s)); err != nil {
 			return err
 		}
 	}

@@ -48,7 +48,11 @@ func (sv *Server) createOneOff(ctx context.Context, name string, start *api.Exec
 		}
 		argv := l.Program.Argv
 		l.Program.Argv, arguments = oneOffArgv(argv, of.Current.Spec.Entrypoint, start)
-		if err := checkOneOff(of, l, repeatsCommand(argv, l.Program.Argv, arguments)); err != nil {
+		others, err := sv.siblings(of, &api.PutServiceRequest{})
+		if err != nil {
+			return err
+		}
+		if err := checkOneOff(of, l, repeatsCommand(argv, l.Program.Argv, arguments), others); err != nil {
 			return err
 		}
 		s, err := sv.deriveOneOff(of, name, l, start)
@@ -102,7 +106,7 @@ func byteWords(words []string) (out [][]byte) {
 
 // checkOneOff refuses a launch that cannot run as a one-off container of a service, or that could damage its data.
 // duplicate says that the launch has the service's own command.
-func checkOneOff(of *servicestate.Service, l *proto.Launch, duplicate bool) error {
+func checkOneOff(of *servicestate.Service, l *proto.Launch, duplicate bool, others siblings) error {
 	v := &of.Current
 	switch {
 	case of.Removing:
@@ -122,9 +126,40 @@ func checkOneOff(of *servicestate.Service, l *proto.Launch, duplicate bool) erro
 		if other := of.VersionOf(&r); other != nil && other.Writer != "" && other.Writer != v.Writer {
 			return errs.E(errs.Busy, "", "", "another image of service %s still uses its volumes", of.Name).WithRemedy("wait until its update has ended")
 		}
-		if duplicate && of.Wanted <= 1 {
-			return errs.E(errs.Busy, "", "", "service %s already runs this command, and a second copy could damage the files in its volumes", of.Name).
-				WithRemedy("give another command, or stop the application first")
+	}
+	switch {
+	case !duplicate, of.Wanted > 1:
+		return nil
+	case mayRun(of):
+		return errs.E(errs.Busy, "", "", "service %s already runs this command, and a second copy could damage the files in its volumes", of.Name).
+			WithRemedy("give another command, or stop the application first")
+	}
+	return others.checkNoDuplicate(of)
+}
+
+// mayRun reports whether a service has a replica, or is going to start one.
+func mayRun(s *servicestate.Service) bool {
+	return len(s.Replicas) > 0 || s.Needed() > 0 && !s.Removing
+}
+
+// startsSoleWriter reports whether a change starts the only replica of a service with writable mounts.
+func startsSoleWriter(was, s *servicestate.Service) bool {
+	starts := s.Needed() > 0 && (was.Needed() == 0 || s.Current.Number != was.Current.Number)
+	return starts && s.Wanted == 1 && s.Current.Writer != "" && s.OneOff == ""
+}
+
+// checkNoDuplicate fails if a one-off container runs the command of one of a service's versions.
+func (others siblings) checkNoDuplicate(s *servicestate.Service) error {
+	for _, o := range others.staying {
+		if o.OneOff != s.Name || !mayRun(o) {
+			continue
+		}
+		command := o.Current.Spec.Command
+		for _, v := range s.Versions() {
+			if l, err := controller.Launch(v); err == nil && repeatsCommand(l.Program.Argv, command, len(command)) { // old versions have no launch
+				return errs.E(errs.Busy, "", "", "the one-off container %s runs the command of service %s, and a second copy could damage the files in its volumes", o.Name, s.Name).
+					WithRemedy("wait for its end, or run unum service remove %s", o.Name)
+			}
 		}
 	}
 	return nil

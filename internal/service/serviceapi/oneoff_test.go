@@ -5,7 +5,13 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/job/container"
+	"github.com/unum-os/unum/internal/job/proto"
+	"github.com/unum-os/unum/internal/service/rollout"
+	"github.com/unum-os/unum/internal/service/servicestate"
 )
 
 func TestOneOffArgv(t *testing.T) {
@@ -42,6 +48,31 @@ func TestOneOffNameIsALabel(t *testing.T) {
 	for _, service := range []string{"a", strings.Repeat("a", 63), strings.Repeat("a-", 31) + "a"} {
 		if name := oneOffName(service); !dnsLabel.MatchString(name) {
 			t.Error(name)
+		}
+	}
+}
+
+func TestNoSecondDatabaseStarts(t *testing.T) {
+	l := &proto.Launch{Driver: container.Driver, Restart: &jobstate.Demand{}}
+	l.Program.Argv = byteWords([]string{"init", "postgres"})
+	stopped := &servicestate.Service{Name: "db", Resume: new(uint32(1)), Current: servicestate.Version{Number: 1, Writer: "image", Launch: wire.MustMarshal(l)}}
+	started := stopped.Clone()
+	rollout.Resume(started)
+	if checkOneOff(started, l, true, siblings{}) == nil {
+		t.Error("a one-off container may run while the service is between two replicas")
+	}
+	if !startsSoleWriter(stopped, started) || startsSoleWriter(started, stopped) || startsSoleWriter(started, started) {
+		t.Error("only a start needs the check")
+	}
+	for command, refused := range map[string]bool{"init postgres": true, "postgres": true, "psql": false} {
+		oneOff := &servicestate.Service{Name: "db-run-1", OneOff: "db", Wanted: 1}
+		oneOff.Current.Spec.Command = byteWords(strings.Fields(command))
+		others := siblings{staying: []*servicestate.Service{oneOff}}
+		if run, start := checkOneOff(stopped, l, true, others), others.checkNoDuplicate(started); (run != nil) != refused || (start != nil) != refused {
+			t.Errorf("beside %q, another one-off container: %v; a start: %v", command, run, start)
+		}
+		if oneOff.Current.Run.Finished = 1; others.checkNoDuplicate(started) != nil {
+			t.Errorf("%q has ended, but prevents a start", command)
 		}
 	}
 }

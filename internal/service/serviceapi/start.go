@@ -26,7 +26,7 @@ func (sv *Server) Start(ctx context.Context, req *api.StartServiceRequest) (resp
 			resp.Differences = []string{"starts"}
 		}
 		if req.Restart && s.Wanted > 0 {
-			rollout.ReplaceAll(s, req.AfterDependencies)
+			rollout.ReplaceAll(s)
 			resp.Differences = []string{"restarts"}
 		}
 		return nil
