@@ -167,6 +167,9 @@ func (b buildah) build(ctx context.Context, o *order) error {
 	if err := errors.Join(os.WriteFile(work("Dockerfile"), o.Dockerfile, 0o600), os.WriteFile(work("ignore"), []byte(strings.Join(o.Ignore, "\n")), 0o600)); err != nil {
 		return err
 	}
+	if err := mountContext(ctx, o, work("context")); err != nil {
+		return err
+	}
 	network := "host"
 	if o.NoNetwork {
 		network = "none"
@@ -187,7 +190,7 @@ func (b buildah) build(ctx context.Context, o *order) error {
 	for _, name := range slices.Sorted(maps.Keys(o.Labels)) {
 		cmd.Args = append(cmd.Args, "--label="+name+"="+o.Labels[name])
 	}
-	if cmd.Args, cmd.Stdout = append(cmd.Args, o.Context), os.Stderr; cmd.Run() != nil {
+	if cmd.Args, cmd.Stdout = append(cmd.Args, work("context")), os.Stderr; cmd.Run() != nil {
 		return ErrFailed
 	}
 	id, err := os.ReadFile(work("id"))

@@ -19,6 +19,9 @@ import (
 	"github.com/unum-os/unum/internal/job/rootfs/userstore"
 )
 
+// NetworkRemark describes a difference from Docker in every build that has a network.
+const NetworkRemark = "RUN uses this node's network, so it can reach the services on its loopback addresses"
+
 // Spec describes a build, with Docker's meanings.
 type Spec struct {
 	Context    string // an absolute path
@@ -45,7 +48,10 @@ type Builder struct {
 
 // Check reads what a build starts from, without building or pulling.
 func (s *Spec) Check() error {
-	_, _, err := s.read()
+	d, _, err := s.read()
+	if err == nil {
+		_, err = d.check()
+	}
 	return err
 }
 
@@ -116,7 +122,10 @@ func (b *Builder) build(ctx context.Context, s *Spec, name string) (string, erro
 	if err != nil {
 		return "", err
 	}
-	_, needed := d.rewrite(func(image string) string { return image }, "")
+	needed, err := d.check()
+	if err != nil {
+		return "", err
+	}
 	if slices.ContainsFunc(needed.images, func(base string) bool { return sameRef(base, name) }) {
 		return "", errs.E(errs.Invalid, "", "", "the image would replace its own base, so each build would add to the one before").WithRemedy("another name for the image")
 	}
@@ -126,6 +135,9 @@ func (b *Builder) build(ctx context.Context, s *Spec, name string) (string, erro
 	}
 	for _, name := range needed.images {
 		o.Bases = append(o.Bases, bases[name])
+	}
+	if needed.mountsContext {
+		o.Copied = needed.sources
 	}
 	rewrite := func(inputs string) []byte {
 		text, _ := d.rewrite(func(image string) string { return baseName(bases[image]) }, inputs)
@@ -140,6 +152,9 @@ func (b *Builder) build(ctx context.Context, s *Spec, name string) (string, erro
 		return dir, nil
 	}
 	fmt.Fprintf(b.Output, "unum: building %s\n", name)
+	if !s.NoNetwork {
+		fmt.Fprintln(b.Output, "unum:", NetworkRemark)
+	}
 	final, run := *o, b.run
 	if final.Dockerfile = rewrite(inputs); run == nil {
 		run = runAsJob
@@ -171,6 +186,7 @@ func (b *Builder) getBases(ctx context.Context, s *Spec, n *needs) (map[string]s
 		}
 		if dirs[name] = dir; len(c.OnBuild) > 0 { // its instructions may copy anything
 			n.sources = append(n.sources, ".")
+			n.mountsContext = n.mountsContext || strings.Contains(strings.Join(c.OnBuild, " "), "--mount")
 		}
 	}
 	return dirs, nil

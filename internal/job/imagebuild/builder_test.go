@@ -170,10 +170,17 @@ func TestABuildHasOnlyItsOwnersRights(t *testing.T) {
 	r.sh(`mkdir -m 700 private context/theirs; echo CONFIDENTIAL | tee private/f context/theirs/f; chown -R 4712:4712 private context/theirs
 		ln -s $PWD/private/f context/absolute; ln -s ../private context/relative`)
 	for _, step := range []string{"COPY absolute /f", "COPY relative/f /f", "COPY ../private/f /f", "COPY theirs/f /f", "RUN cat " + r.top + "/private/f",
-		"RUN --mount=src=relative,target=/m cat /m/f", "RUN --mount=src=../private,target=/m cat /m/f", "RUN --mount=target=/m cat /m/theirs/f"} {
+		"RUN --mount=src=relative,target=/m cat /m/f", "RUN --mount=src=../private,target=/m cat /m/f"} {
+		if strings.Contains(step, "--mount") { // or else the copy of the context fails
+			r.sh("echo theirs > context/.dockerignore")
+		}
 		if out, err := r.try("app", Spec{Inline: "FROM base\n" + step}); err == nil || strings.Contains(out, "CONFIDENTIAL") || !strings.Contains(out, "STEP") {
 			t.Errorf("%s: %v: %s", step, err, out)
 		}
+	}
+	r.sh("rm context/.dockerignore")
+	if out, err := r.try("app", Spec{Inline: "FROM base\nRUN --mount=target=/m cat /m/theirs/f"}); err == nil || !strings.Contains(out, "permission denied") {
+		t.Errorf("with a mount of another user's directory: %v: %s", err, out)
 	}
 	if out, _ := r.try("app", Spec{Dockerfile: r.top + "/context/absolute"}); !strings.Contains(out, "permission denied") || r.store.Find("app") != "" {
 		t.Errorf("with another user's Dockerfile: %s", out)
@@ -202,4 +209,44 @@ func TestABuildThatFailsOrFillsTheDisk(t *testing.T) {
 	r.has("f", "33")
 	r.build("app", Spec{Inline: "FROM base\nRUN echo again > /f"})
 	r.has("f", "again")
+}
+
+func TestBindMountsOfTheContext(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Images)
+	r := newRig(t, 4711)
+	r.sh(`cd context; mkdir data; echo 1 | tee .env f data/db data/kept; chmod 750 f; ln -s f link
+		printf '%s\n' '.*' busybox data '!data/kept' > .dockerignore; chown -R 4711:4711 .`)
+	r.build("app", Spec{Inline: "FROM base\nCOPY f /\nRUN --mount=target=/m cd /m; (find . | sort; stat -c %a f; cat link) > /seen"})
+	r.has("seen", ". ./data ./data/kept ./f ./link 750 1")
+
+	const remove = "RUN --mount=type=bind,target=/m,rw rm /m/f"
+	if out, err := r.try("app", Spec{Inline: "FROM base\n" + remove}); err == nil || !strings.Contains(out, "remove rw") {
+		t.Errorf("a writable mount: %v: %s", err, out)
+	}
+	r.build("trigger", Spec{Inline: "FROM base\nONBUILD " + remove})
+	if out, err := r.try("app", Spec{Inline: "FROM trigger"}); err == nil {
+		t.Errorf("a base image's writable mount: %s", out)
+	}
+	r.sh("test -e context/f")
+}
+
+func TestRunWritesBelowVolumes(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Images)
+	r := newRig(t, 4711)
+	r.build("blog", Spec{Inline: "FROM base\nVOLUME /srv"})
+	r.build("app", Spec{Inline: `FROM base AS tools
+		VOLUME /unrelated
+		FROM blog AS parent
+		ARG DIR=/data
+		VOLUME ["$DIR", "/a b"]
+		FROM parent
+		COPY --from=tools /bin/busybox /
+		VOLUME /own
+		RUN mkdir -p /data /own; echo 1 | tee /srv/f /data/f /own/f`})
+	for _, file := range []string{"srv/f", "data/f", "own/f"} {
+		r.has(file, "1")
+	}
+	if c, err := image.Config(r.store.Find("app")); err != nil || strings.Join(c.Volumes, ",") != "/a b,/data,/own,/srv" || len(c.Labels) > 0 {
+		t.Errorf("the volumes are %q, and the labels %q: %v", c.Volumes, c.Labels, err)
+	}
 }

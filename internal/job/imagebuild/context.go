@@ -75,13 +75,12 @@ func matchSources(dir string, patterns []string) (paths []string) {
 	return slices.Compact(slices.Sorted(slices.Values(paths)))
 }
 
-// hashContext describes the files that a build can read in a context, whose path has no symbolic links.
-func hashContext(ctx context.Context, dir string, sources, ignore []string) ([]byte, error) {
+// walkContext visits the files that a build can read in a context, whose path has no symbolic links.
+func walkContext(ctx context.Context, dir string, sources, ignore []string, use func(name, rel string, e fs.DirEntry, unreadable error) error) error {
 	matcher, err := patternmatcher.New(ignore)
 	if err != nil {
-		return nil, errs.E(errs.Invalid, "", ".dockerignore", "%w", err)
+		return errs.E(errs.Invalid, "", ".dockerignore", "%w", err)
 	}
-	sum := sha256.New()
 	visit := func(name string, e fs.DirEntry, unreadable error) error {
 		rel, _ := filepath.Rel(dir, name) // it lies in dir
 		ignored, err := matcher.MatchesOrParentMatches(rel)
@@ -91,18 +90,29 @@ func hashContext(ctx context.Context, dir string, sources, ignore []string) ([]b
 		case ignored && unreadable == nil && e.IsDir() && !matcher.Exclusions():
 			return fs.SkipDir
 		case ignored:
-		case unreadable != nil || hashFile(sum, name, rel, e) != nil:
+			return nil
+		}
+		return use(name, rel, e, unreadable)
+	}
+	for _, source := range matchSources(dir, sources) {
+		if err := filepath.WalkDir(filepath.Join(dir, source), visit); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// hashContext describes the files that walkContext visits.
+func hashContext(ctx context.Context, dir string, sources, ignore []string) ([]byte, error) {
+	sum := sha256.New()
+	err := walkContext(ctx, dir, sources, ignore, func(name, rel string, e fs.DirEntry, unreadable error) error {
+		if unreadable != nil || hashFile(sum, name, rel, e) != nil {
 			// buildah can read the files of the user's containers too, so only a build can tell.
 			io.WriteString(sum, rand.Text())
 		}
 		return nil
-	}
-	for _, source := range matchSources(dir, sources) {
-		if err := filepath.WalkDir(filepath.Join(dir, source), visit); err != nil {
-			return nil, err
-		}
-	}
-	return sum.Sum(nil), nil
+	})
+	return sum.Sum(nil), err
 }
 
 // hashFile describes one file without following it, if it is a symbolic link.

@@ -14,6 +14,7 @@ import (
 	"github.com/compose-spec/compose-go/v2/template"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/job/rootfs/image"
 )
 
 // maxValue bounds a build argument once its variables are expanded, in bytes.
@@ -155,6 +156,9 @@ func expand(word string, values map[string]string) string {
 type needs struct {
 	images  []string
 	sources []string // patterns for paths in the context
+
+	mountsContext bool // a RUN has a bind mount of the context
+	writesContext bool // such a mount is writable
 }
 
 // rewrite returns the Dockerfile that buildah gets, and what that needs. rename replaces the name of each base image.
@@ -177,6 +181,15 @@ func (d *dockerfile) rewrite(rename func(image string) string, inputs string) (s
 	return d.header + strings.Join(texts, ""), r.needs
 }
 
+// check returns what the build needs, or refuses a Dockerfile that buildah would misread.
+func (d *dockerfile) check() (needs, error) {
+	_, n := d.rewrite(func(name string) string { return name }, "")
+	if n.writesContext { // Docker discards the writes, but buildah 1.28 keeps them
+		return n, errs.E(errs.NotSupported, "", "", "RUN --mount cannot make the build context writable").WithRemedy("remove rw, or COPY the files instead")
+	}
+	return n, nil
+}
+
 type rewriter struct {
 	*dockerfile
 	needs
@@ -185,6 +198,7 @@ type rewriter struct {
 	used    map[int]bool      // the stages that the target needs
 	current int               // the stage that is being rewritten
 	values  map[string]string // of its arguments
+	volumes int               // counts the directories of VOLUME
 }
 
 func cacheKey(of ...any) string {
@@ -210,6 +224,10 @@ func (r *rewriter) step(in instruction) string {
 		} else {
 			r.sources = append(r.sources, copySources(in.rest)...)
 		}
+	case "VOLUME":
+		if dirs := operands(in.rest); len(dirs) > 0 {
+			return r.volumeLabels(dirs)
+		}
 	case "RUN":
 		var key string
 		for i, f := range in.flags {
@@ -225,6 +243,16 @@ func (r *rewriter) step(in instruction) string {
 		return in.raw
 	}
 	return in.String()
+}
+
+// volumeLabels returns the instruction that replaces a VOLUME. See image.VolumeLabel.
+func (r *rewriter) volumeLabels(dirs []string) string {
+	text := "LABEL"
+	for _, dir := range dirs {
+		r.volumes++
+		text += fmt.Sprintf(` %s%d="%s"`, image.VolumeLabel, r.volumes, unquoted.Replace(dir))
+	}
+	return text + "\n"
 }
 
 func (r *rewriter) expand(word string) string {
@@ -262,17 +290,27 @@ func (r *rewriter) mount(text string) (_ string, binds bool) {
 			options[i] = "from=" + r.source(r.expand(value))
 		}
 	}
-	if binds = cmp.Or(values["type"], "bind") == "bind"; binds && values["from"] == "" {
+	if binds = !slices.Contains([]string{"cache", "tmpfs", "secret", "ssh"}, values["type"]); binds && values["from"] == "" {
+		r.mountsContext = true
+		for _, key := range []string{"rw", "readwrite"} {
+			value, set := values[key]
+			r.writesContext = r.writesContext || set && value != "false"
+		}
 		r.sources = append(r.sources, cmp.Or(values["source"], values["src"], "."))
 	}
 	return strings.Join(options, ","), binds
 }
 
+// operands splits a JSON array, or else words.
+func operands(text string) (words []string) {
+	if json.Unmarshal([]byte(text), &words) != nil {
+		return strings.Fields(text)
+	}
+	return words
+}
+
 // copySources returns the paths that a COPY or ADD reads in the context.
 func copySources(text string) []string {
-	var words []string
-	if json.Unmarshal([]byte(text), &words) != nil {
-		words = strings.Fields(text)
-	}
+	words := operands(text)
 	return slices.DeleteFunc(words[:max(len(words)-1, 0)], func(w string) bool { return strings.Contains(w, "://") || strings.HasPrefix(w, "<<") })
 }

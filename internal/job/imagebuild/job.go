@@ -38,6 +38,7 @@ type order struct {
 	Context    string
 	Dockerfile []byte   // rewritten; nil: only delete the cache
 	Ignore     []string // the patterns of .dockerignore
+	Copied     []string // if set, the build gets a copy of the paths in Context that these patterns reach
 	Bases      []string // directories in the store
 	Args       map[string]string
 	Labels     map[string]string

@@ -24,7 +24,7 @@ type ImageOptions struct {
 	Progress io.Writer // for pulls and builds
 }
 
-// Provide implements Workspace. The built images get their names last, so that a failure leaves all of them unused.
+// Provide implements Workspace.
 func (Local) Provide(ctx context.Context, a *compose.App, o ImageOptions) error {
 	if !o.Pull && !slices.ContainsFunc(a.Services, func(s compose.Service) bool { return s.ImageSource != compose.ImageSource{} }) {
 		return nil // Resolve pulls what is missing
@@ -33,16 +33,25 @@ func (Local) Provide(ctx context.Context, a *compose.App, o ImageOptions) error 
 	if err != nil {
 		return err
 	}
+	return provideImages(ctx, dir, a, o)
+}
+
+// provideImages fills the store in dir. The built and updated images get their names last, so that a failure leaves all of them unused.
+func provideImages(ctx context.Context, dir string, a *compose.App, o ImageOptions) error {
+	pulled := userstore.Deferred{}
 	p := provider{ImageOptions: o, builder: &imagebuild.Builder{Output: o.Progress, Force: o.Build}}
 	for _, builds := range []bool{true, false} { // a service may run the image that another builds
 		for _, s := range a.Services {
 			if (s.Build != nil) != builds {
 				continue
 			}
-			if err := p.provide(ctx, &userstore.Store{Dir: dir, Processor: processorOf(s), Progress: o.Progress}, s); err != nil {
+			if err := p.provide(ctx, &userstore.Store{Dir: dir, Processor: processorOf(s), Progress: o.Progress, Deferred: pulled}, s); err != nil {
 				return fmt.Errorf("%s: %w\nno service has been changed", s.Where, err)
 			}
 		}
+	}
+	if err := pulled.Publish(ctx); err != nil {
+		return err
 	}
 	return p.builder.Publish(ctx)
 }
@@ -65,13 +74,13 @@ type provider struct {
 func (p provider) provide(ctx context.Context, store *userstore.Store, s compose.Service) error {
 	name := s.Request.Spec.Image
 	stored := store.Find(name)
-	switch built := stored != "" && image.Origin(stored) == image.Built; {
+	switch {
 	case p.builder.Has(name) && store.Processor == runtime.GOARCH:
 		return nil
 	case s.Build == nil, p.NoBuild:
 		return p.fetch(ctx, store, s)
-	case p.Build, s.Pull == compose.PullBuild, built && s.Pull != compose.PullAlways, stored == "" && s.Pull == compose.PullNever:
-	case stored == "", built:
+	case p.mustBuild(s, stored):
+	case stored == "", image.Origin(stored) == image.Built:
 		_, err := store.Pull(ctx, name)
 		if err == nil || ctx.Err() != nil {
 			return err
@@ -87,6 +96,13 @@ func (p provider) provide(ctx context.Context, store *userstore.Store, s compose
 	}
 	_, err := p.builder.Build(ctx, &spec, name)
 	return err
+}
+
+// mustBuild reports whether only a build can provide the image of a service that has one. stored is the directory of
+// the image with that name, or "".
+func (o ImageOptions) mustBuild(s compose.Service, stored string) bool {
+	built := stored != "" && image.Origin(stored) == image.Built
+	return o.Build || s.Pull == compose.PullBuild || built && s.Pull != compose.PullAlways || stored == "" && s.Pull == compose.PullNever
 }
 
 // fetch gets an image without building it.
@@ -108,14 +124,30 @@ func (p provider) fetch(ctx context.Context, store *userstore.Store, s compose.S
 	return err
 }
 
-// buildRemarks says, for a dry run, what would become of each build.
-func buildRemarks(a *compose.App, o ImageOptions) (remarks []string) {
+// previewBuilds is checkBuilds for the caller's store.
+func previewBuilds(ctx context.Context, a *compose.App, o ImageOptions) ([]string, error) {
+	if !slices.ContainsFunc(a.Services, func(s compose.Service) bool { return s.Build != nil }) {
+		return nil, nil
+	}
+	dir, err := userstore.Dir(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return checkBuilds(dir, a, o)
+}
+
+// checkBuilds says, for a dry run with the store in dir, what would become of each build. It fails if a needed build cannot start.
+func checkBuilds(dir string, a *compose.App, o ImageOptions) (remarks []string, _ error) {
 	for _, s := range a.Services {
 		if s.Build == nil || o.NoBuild {
 			continue
 		}
-		pulled, err := !o.Build && s.Pull != compose.PullBuild, s.Build.Check()
-		if _, missing := imagebuild.Find(); err == nil {
+		store := userstore.Store{Dir: dir, Processor: processorOf(s)}
+		pulled, err := !o.mustBuild(s, store.Find(s.Request.Spec.Image)), s.Build.Check()
+		if err != nil && !pulled {
+			return nil, fmt.Errorf("%s: %w", s.Where, err)
+		}
+		if _, missing := imagebuild.Find(); err == nil { // an unchanged image needs no buildah
 			err = missing
 		}
 		var text string
@@ -123,13 +155,16 @@ func buildRemarks(a *compose.App, o ImageOptions) (remarks []string) {
 		case err != nil && pulled:
 			text = "the image must be stored or pulled, because a build would fail: " + errs.Line(err)
 		case err != nil:
-			text = "the build would fail: " + errs.Line(err)
+			text = "a build would fail: " + errs.Line(err)
 		case pulled:
 			text = "unless the image is pulled or loaded, it would be built, and again whenever its files change"
 		default:
 			text = "the image would be built if its files have changed"
 		}
+		if !s.Build.NoNetwork {
+			text += "; " + imagebuild.NetworkRemark
+		}
 		remarks = append(remarks, s.Where+": "+printable.String(text))
 	}
-	return remarks
+	return remarks, nil
 }

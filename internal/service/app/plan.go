@@ -67,8 +67,10 @@ func (u User) Plan(ctx context.Context, a *compose.App, w Workspace, o Options) 
 		return nil, err
 	}
 	remarks, err := p.check(ctx, orphans) // before a long download
-	if o.DryRun {
-		remarks = append(remarks, buildRemarks(a, o.ImageOptions)...)
+	if o.DryRun && err == nil {
+		var builds []string
+		builds, err = previewBuilds(ctx, a, o.ImageOptions)
+		remarks = append(remarks, builds...)
 	} else if err == nil {
 		if err := w.Provide(ctx, a, o.ImageOptions); err != nil {
 			return nil, err

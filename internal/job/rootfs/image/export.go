@@ -8,9 +8,11 @@ import (
 	"errors"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"syscall"
 	"time"
 
@@ -58,16 +60,36 @@ func Export(ctx context.Context, dir, to string) error {
 		os.WriteFile(filepath.Join(to, "version"), []byte("Directory Transport Version: 1.1\n"), 0o600))
 }
 
+// VolumeLabel begins the names of the labels that stand for volumes during a build, and whose values are the directories.
+// buildah 1.28 discards what RUN writes below a volume that it knows.
+const VolumeLabel = "unum.build.volume."
+
+// restoreVolumes turns a built image's labels with the prefix VolumeLabel back into volumes.
+func (conf *configuration) restoreVolumes() {
+	c := &conf.Config
+	if c.Volumes == nil {
+		c.Volumes = map[string]struct{}{}
+	}
+	for name, dir := range c.Labels {
+		if strings.HasPrefix(name, VolumeLabel) {
+			if delete(c.Labels, name); dir != "" {
+				c.Volumes[dir] = struct{}{}
+			}
+		}
+	}
+}
+
 // dockerConfig is the reverse of what finishImage keeps of a configuration.
 func dockerConfig(c *jobapi.ImageConfig) any {
 	var conf configuration
 	o := &conf.Config
 	o.Env, o.Entrypoint, o.Cmd, o.User, o.WorkingDir = c.Env, c.Entrypoint, c.Cmd, c.UserName, c.WorkingDir
-	o.Healthcheck, o.Shell, o.OnBuild, o.Volumes = c.Healthcheck, c.Shell, c.OnBuild, map[string]struct{}{}
-	for _, dir := range c.Volumes {
-		o.Volumes[dir] = struct{}{}
+	o.Healthcheck, o.Shell, o.OnBuild = c.Healthcheck, c.Shell, c.OnBuild
+	o.Labels, o.ExposedPorts = map[string]string{}, map[string]struct{}{}
+	maps.Copy(o.Labels, c.Labels)
+	for i, dir := range c.Volumes {
+		o.Labels[VolumeLabel+"base."+strconv.Itoa(i)] = dir
 	}
-	o.Labels, o.ExposedPorts = c.Labels, map[string]struct{}{}
 	for _, port := range c.Exposed {
 		o.ExposedPorts[port] = struct{}{}
 	}

@@ -44,7 +44,16 @@ const maxNesting = 4
 
 // Pull stores the image that ref names now, unless it is stored already, and returns its directory.
 func Pull(ctx context.Context, src Source, store, ref, processor string, report func(Progress)) (string, error) {
-	p := &pull{src: src, processor: processor, report: report}
+	return (&pull{src: src, processor: processor, report: report}).runExplained(ctx, store, ref)
+}
+
+// Fetch is Pull, except that ref keeps its meaning in the store.
+func Fetch(ctx context.Context, src Source, store, ref, processor string, report func(Progress)) (string, error) {
+	return (&pull{src: src, processor: processor, report: report, unnamed: true}).runExplained(ctx, store, ref)
+}
+
+// runExplained is run with an error for the user.
+func (p *pull) runExplained(ctx context.Context, store, ref string) (string, error) {
 	dir, err := p.run(ctx, store, ref)
 	if err != nil && ctx.Err() != nil {
 		return "", errs.E(errs.Interrupted, "pull", ref, "%w", context.Cause(ctx))
@@ -61,6 +70,7 @@ func Complete(ctx context.Context, src Source, dir, ref, processor string) error
 
 type pull struct {
 	stored    string // the digest to fetch instead of the reference's
+	unnamed   bool   // the reference does not move
 	src       Source
 	processor string
 	report    func(Progress)
@@ -97,8 +107,10 @@ func (p *pull) run(ctx context.Context, store, ref string) (string, error) {
 			return "", err
 		}
 	}
-	if err := setRef(dir, ref, p.processor, filepath.Join(work, "ref")); err != nil {
-		return "", err
+	if !p.unnamed {
+		if err := setRef(dir, ref, p.processor, filepath.Join(work, "ref")); err != nil {
+			return "", err
+		}
 	}
 	return dir, syncDir(store)
 }
@@ -227,6 +239,9 @@ func (p *pull) unpack(ctx context.Context, m *manifest, work string) (*staged, e
 
 // finishImage completes the tree in a work directory, once it has all layers.
 func (t *tree) finishImage(work string, conf *configuration, origin string) (_ *staged, err error) {
+	if origin == Built {
+		conf.restoreVolumes()
+	}
 	c := &conf.Config
 	volumes := slices.Sorted(maps.Keys(c.Volumes))
 	for _, dir := range append(volumes, c.WorkingDir, "etc") {

@@ -29,6 +29,7 @@ type Store struct {
 	Processor string
 	Registry  registry.Options
 	Progress  io.Writer // may be nil
+	Deferred  Deferred  // if set, Pull moves no name until Deferred.Publish, but Find knows the new meaning
 }
 
 // Dir asks the daemon for the directory of the caller's images.
@@ -56,6 +57,9 @@ func (s *Store) Find(name string) string {
 	ref, err := Ref(name)
 	if err != nil {
 		return ""
+	}
+	if dir := s.Deferred[tag{ref, s.Processor}]; dir != "" {
+		return dir
 	}
 	return image.Find(s.Dir, ref, s.Processor)
 }
@@ -85,7 +89,7 @@ func (s *Store) Pull(ctx context.Context, name string) (string, error) {
 		return "", err
 	}
 	if s.Progress == nil {
-		return image.Pull(ctx, src, s.Dir, src.Ref(), s.Processor, func(image.Progress) {})
+		return s.pull(ctx, src, src.Ref(), func(image.Progress) {})
 	}
 	const clearLine = "\r\x1b[K"
 	f, terminal := s.Progress.(*os.File)
@@ -94,7 +98,7 @@ func (s *Store) Pull(ctx context.Context, name string) (string, error) {
 	}
 	fmt.Fprintf(s.Progress, "unum: pulling %s\n", src.Ref())
 	var shown time.Time
-	return image.Pull(ctx, src, s.Dir, src.Ref(), s.Processor, func(p image.Progress) {
+	return s.pull(ctx, src, src.Ref(), func(p image.Progress) {
 		switch {
 		case terminal && (p.Unpacking || time.Since(shown) > progressEvery):
 			shown = time.Now()
