@@ -159,6 +159,8 @@ type Exit struct {
 	// OverLimit says that the lack was due to Spec.Limits. The driver has then ended the whole task, unless it
 	// was told to Spare it.
 	OverLimit bool
+	// SinceKill is how long before the task's end the latest such kill was noticed; 0: unknown.
+	SinceKill time.Duration
 	// Peak is the most memory that the task was seen to use, in bytes, without the page cache; 0: unknown.
 	Peak int64
 

@@ -26,7 +26,11 @@ func collectLayers(was, next *servicestate.Service, job jobReader) {
 			continue
 		}
 		if j, err := job(r.Job); err == nil && r.LatestLayer(&j) != (servicestate.Layer{}) {
-			next.Layers = append(next.Layers, r.LatestLayer(&j))
+			l := r.LatestLayer(&j)
+			if v := was.VersionOf(&r); v != nil {
+				l.Version = v.LayerVersion()
+			}
+			next.Layers = append(next.Layers, l)
 		}
 	}
 	next.PruneLayers()
@@ -80,13 +84,23 @@ func addHeirs(heirs container.Heirs, s *servicestate.Service, node ids.Node, job
 func (c *Controller) layerNode(s *Status, job ids.Job) ids.Node {
 	i := slices.IndexFunc(s.Replicas, func(r servicestate.Replica) bool { return r.Job == job })
 	j, err := c.cfg.State.View().Job(job)
-	if i < 0 || err != nil || s.Current.Spec.Image == "" || s.Crashes > rollout.ToleratedCrashes { // the node may be the cause
+	if i < 0 || err != nil || s.Current.Spec.Image == "" || suspectsNode(s.Service, c.cfg.State.View().Job) {
 		return 0
 	}
 	if n := s.Replicas[i].LatestLayer(&j).Node; !c.mustLeave(s, n) {
 		return n
 	}
 	return 0
+}
+
+// suspectsNode reports whether a service should give up a layer to try another node, because its starts fail. A program
+// that keeps exiting, as it does while its database is down, would only lose its files.
+func suspectsNode(s *servicestate.Service, job jobReader) bool {
+	if s.Crashes <= rollout.ToleratedCrashes {
+		return false
+	}
+	failed, err := job(s.Failure.Job)
+	return err == nil && !observe(s, &servicestate.Replica{Job: failed.ID, Version: s.Failure.Version}, &failed).Exited
 }
 
 // crowdingNear is Layout.Crowding for a replica whose layer is on a node. That node wins among equal ranks, and the

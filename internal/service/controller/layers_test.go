@@ -88,3 +88,34 @@ func TestReplicaReturnsToItsLayer(t *testing.T) {
 		t.Errorf("the layer outweighs the spreading: %v", r)
 	}
 }
+
+func TestARestartKeepsTheLayerOfARunningContainer(t *testing.T) {
+	was := containerService(1, servicestate.Replica{Job: 7, Version: 2, Retiring: true})
+	was.Latest, was.Current.Proven = 2, true
+	for i, kept := range []bool{true, true, false} { // two applies, and then an update, before the container has ended
+		before := was.Current
+		if rollout.Restart(was, before); kept {
+			was.PassLayers(&before)
+		}
+		next := was.Clone()
+		next.Replicas = nil
+		if collectLayers(was, next, jobRecords{7: {Incarnation: 1, Node: 1}}.read); (next.TakeLayer().Run.Job == 7) != kept {
+			t.Errorf("after %d restarts: want kept = %v", i+1, kept)
+		}
+	}
+}
+
+func TestOnlyFailedStartsGiveUpALayer(t *testing.T) {
+	const exited, notStarted, forgotten = 7, 8, 9
+	jobs := jobRecords{exited: {State: jobstate.Exited, Code: 1}, notStarted: {State: jobstate.Exited, Code: 125, Text: "no network"}}
+	for _, c := range []struct {
+		failed  ids.Job
+		crashes uint32
+		leaves  bool
+	}{{exited, 100, false}, {forgotten, 100, false}, {notStarted, rollout.ToleratedCrashes, false}, {notStarted, rollout.ToleratedCrashes + 1, true}} {
+		s := containerService(1)
+		if s.Crashes, s.Failure.Job = c.crashes, c.failed; suspectsNode(s, jobs.read) != c.leaves {
+			t.Errorf("%+v", c)
+		}
+	}
+}

@@ -21,7 +21,7 @@ func Update(s *servicestate.Service, v servicestate.Version) {
 		s.Older = append(s.Older, was)
 	}
 	s.Latest++
-	v.Number = s.Latest
+	v.Number, v.LayersOf = s.Latest, 0
 	s.Current, s.Crashes, s.Blocked = v, 0, ""
 	prune(s)
 }

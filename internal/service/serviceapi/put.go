@@ -82,7 +82,7 @@ func (sv *Server) put(ctx context.Context, req *api.PutServiceRequest) (*api.Ser
 		rollout.Update(s, v)
 	} else if resp.Differences = reasonsToRepeat(was, &v); len(resp.Differences) > 0 || req.Mode == api.PutServiceRequest_UPDATE {
 		if rollout.Restart(s, v); req.Mode != api.PutServiceRequest_UPDATE { // as docker compose up starts the same container
-			s.PassLayers(was.Current.Number)
+			s.PassLayers(&was.Current)
 		}
 	}
 	resp.Differences = append(resp.Differences, adopted...)

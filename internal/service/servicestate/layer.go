@@ -1,6 +1,7 @@
 package servicestate
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/unum-os/unum/internal/base/ids"
@@ -12,7 +13,7 @@ import (
 type Layer struct {
 	Run     container.Run `cbor:"1,keyasint"` // the last that has had it
 	Node    ids.Node      `cbor:"2,keyasint"` // 0: unknown; only placement uses it
-	Version uint64        `cbor:"3,keyasint"`
+	Version uint64        `cbor:"3,keyasint"` // in Service.Layers, a Version.LayerVersion
 }
 
 // EarlierLayer returns the layer of the run before the current one of the replica's job j.
@@ -43,19 +44,16 @@ func (s *Service) TakeLayer() (l Layer) {
 	return l
 }
 
-// PassLayers gives the current version the layers of another that has the same settings.
-func (s *Service) PassLayers(from uint64) {
-	for i := range s.Layers {
-		if s.Layers[i].Version == from {
-			s.Layers[i].Version = s.Current.Number
-		}
-	}
-}
+// LayerVersion is equal for versions whose replicas can take each other's layers.
+func (v *Version) LayerVersion() uint64 { return cmp.Or(v.LayersOf, v.Number) }
+
+// PassLayers gives the current version the layers of another that has the same settings, also those still in use.
+func (s *Service) PassLayers(from *Version) { s.Current.LayersOf = from.LayerVersion() }
 
 // PruneLayers forgets the layers that no replica will get: those of other versions, and those beyond the wanted number
 // of replicas. A stopped service keeps all.
 func (s *Service) PruneLayers() {
-	s.Layers = slices.DeleteFunc(s.Layers, func(l Layer) bool { return l.Version != s.Current.Number || s.Removing })
+	s.Layers = slices.DeleteFunc(s.Layers, func(l Layer) bool { return l.Version != s.Current.LayerVersion() || s.Removing })
 	if s.Wanted == 0 {
 		return
 	}

@@ -103,6 +103,8 @@ type Version struct {
 	Restart   RestartPolicy `cbor:"23,keyasint,omitzero"`
 	Run       Run           `cbor:"24,keyasint,omitzero"`
 	Repeats   bool          `cbor:"25,keyasint,omitempty"` // it restarts Service.Previous, and replaces that once proven
+	// LayersOf is the first of the versions with the same settings whose containers' files it keeps; 0: it is the first.
+	LayersOf uint64 `cbor:"180,keyasint,omitempty"`
 	// Writer identifies its image if it writes to a mount. Versions with different ones never run together.
 	Writer string `cbor:"40,keyasint,omitempty"`
 	// AppImage identifies its image if it is part of an application, where it may migrate another service's database.

@@ -24,6 +24,9 @@ type memoryUse struct {
 	before uint64 // anonymous and shared memory that the group held before the program started
 	peak   uint64 // the most anonymous and shared memory, including before
 	mapped uint64 // the most of mapped files
+
+	kills    uint64    // the number of processes that were killed for lack of memory
+	lastKill time.Time // when kills was last seen to grow
 }
 
 // watched reports whether the task's memory is sampled. That would slow down a short attached command.
@@ -104,6 +107,9 @@ func (t *task) OverLimit() bool {
 func (u *memoryUse) sample(dir unified.Dir) {
 	m := dir.Memory()
 	u.peak, u.mapped = max(u.peak, m.Held), max(u.mapped, m.Mapped)
+	if n := dir.OOMKills(); n > u.kills {
+		u.kills, u.lastKill = n, time.Now()
+	}
 }
 
 // exit returns the result of a task that has ended with status, which may be nil. No watch is running.
@@ -123,6 +129,9 @@ func (t *task) exit(status *driver.Status) driver.Exit {
 	u := &t.memory
 	if dir := cg.with(unified.Dir.HasMemory); dir != "" {
 		u.sample(dir) // files in tmpfs outlive the program
+		if u.kills > 0 {
+			exit.SinceKill = time.Since(u.lastKill)
+		}
 		if most, ok := dir.Watermark(); ok {
 			reported = min(reported, most)
 		}

@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/job/driver"
@@ -68,6 +69,16 @@ func TestPeak(t *testing.T) {
 		task := &task{dir: "detached", cg: fakeGroup(t, c.files), memory: c.seen}
 		if exit := task.exit(&driver.Status{Peak: c.reported}); exit.Peak != c.want || exit.OverLimit != (name == "killed") {
 			t.Errorf("%s: %+v, want the peak %d", name, exit, c.want)
+		}
+	}
+}
+
+func TestSinceKill(t *testing.T) {
+	for events, old := range map[string]bool{"oom_kill 1": true, "oom_kill 2": false} {
+		task := &task{dir: "detached", cg: fakeGroup(t, map[string]string{"memory.max": "10000", "memory.current": "1", "memory.events": events}),
+			memory: memoryUse{kills: 1, lastKill: time.Now().Add(-time.Hour)}}
+		if exit := task.exit(&driver.Status{}); !exit.Starved || (exit.SinceKill >= time.Hour) != old {
+			t.Errorf("%s: %+v", events, exit)
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/unum-os/unum/internal/auth/idmap"
@@ -87,9 +88,26 @@ func TestEvictedLayerIsNotKept(t *testing.T) {
 	k.succeed(0, "head -c 4000000 /dev/zero > /f")
 	running := k.start(options{}, "head -c 2000000 /dev/zero > /f; "+idle).await("ready")
 	k.d.evictLargest(t.Context(), 1<<20)
-	k.awaitLayers(1)
+	k.awaitLayers(2) // one is empty
 	k.d.evictLargest(t.Context(), 1<<20)
 	running.wait()
 	running.Reap(nil)
+	k.awaitLayers(1)
+	if out := k.succeed(1, "ls /f"); !strings.Contains(out, "its own files were deleted") || !strings.Contains(out, "No such file") {
+		t.Errorf("the next start says %q", out)
+	}
+	k.same(k.succeed(3, "true"), "")
+	k.local = nil
+	k.must(k.d.sweep(t.Context()))
 	k.awaitLayers(0)
+}
+
+func TestEvictionSparesAStartingContainer(t *testing.T) {
+	k := newKeeper(t, idmap.IDs{})
+	layer := k.d.layerOf(1, driver.Handle{})
+	k.must(k.d.acquire(layer, label{}))
+	k.sh("head -c 2000000 /dev/zero > " + layer + "/f")
+	k.d.evictLargest(t.Context(), 1<<20)
+	k.d.release(layer)
+	k.same(fmt.Sprint(len(k.d.idle)), "1")
 }

@@ -2,6 +2,7 @@ package runc
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io/fs"
 	"os"
@@ -44,11 +45,7 @@ func (d *Driver) evictLargest(ctx context.Context, size int64) {
 			largest, size = layer, used
 		}
 	}
-	if largest == "" {
-		return
-	}
-	if l, wasIdle := d.condemn(largest); wasIdle {
-		d.Log.Warn("removing the writable layer of a stopped container to free disk space", "service", l.Origin.Service, "bytes", size)
+	if largest == "" || d.emptyIfIdle(largest, size) {
 		return
 	}
 	conn, err := dialMonitor(ctx, largest)
@@ -56,21 +53,39 @@ func (d *Driver) evictLargest(ctx context.Context, size int64) {
 		return // it is starting, or its layer is being removed
 	}
 	defer conn.Close()
+	d.condemn(largest)
 	why := fmt.Sprintf("the disk of node %v is nearly full, and the container has written %d MiB outside its mounts", d.Self, size>>20)
 	err = shim.Write(conn, monitor.Request{Kill: why})
 	d.Log.Warn("ending a container to free disk space", "layer", largest, "bytes", size, "err", err)
 }
 
-// condemn removes a layer if it is idle, and otherwise has it removed when its container ends.
-func (d *Driver) condemn(layer string) (l label, wasIdle bool) {
+// emptyIfIdle deletes the files of an idle layer, and reports whether the layer was idle.
+func (d *Driver) emptyIfIdle(layer string, size int64) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if l, wasIdle = d.idle[layer]; wasIdle {
-		d.discard(layer)
-	} else {
-		_ = os.Remove(filepath.Join(layer, labelFile)) // or else the next search finds the layer idle
+	l, idle := d.idle[layer]
+	if !idle {
+		return false
 	}
-	return l, wasIdle
+	d.Log.Warn("removing the writable layer of a stopped container to free disk space", "service", l.Origin.Service, "bytes", size)
+	d.discard(layer)
+	// An empty layer takes its place, so that the container's next start tells the owner.
+	empty := layer + "." + monitor.EvictedName
+	err := errors.Join(os.Mkdir(empty, 0o700), os.WriteFile(filepath.Join(empty, monitor.EvictedName), nil, 0o600), writeLabel(empty, l))
+	if d.idle[empty] = l; err != nil {
+		d.Log.Warn("cannot note the removal for the container's next start", "service", l.Origin.Service, "err", err)
+		d.discard(empty)
+	}
+	return true
+}
+
+// condemn has the layer of a running container removed when that ends.
+func (d *Driver) condemn(layer string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if _, idle := d.idle[layer]; !idle { // or else the next search empties it
+		_ = os.Remove(filepath.Join(layer, labelFile)) // likewise after a failure
+	}
 }
 
 func diskUsage(dir string) (bytes int64) {

@@ -29,6 +29,8 @@ const (
 	memoryAllowance = 24 << 20
 	// threadAllowance is the same for its limit of processes and threads.
 	threadAllowance = 32
+	// recentKill is how long a kill for lack of memory can explain a container's end.
+	recentKill = 10 * time.Second
 )
 
 // abilities are those that a container's task takes from a process's. With driver.Broadcaster, the agent would bypass
@@ -164,10 +166,12 @@ func (t *task) Signal(tell jobapi.Tell) error {
 }
 
 // Wait blames the memory limit for a container's end only if the first process was killed. As under Docker, a container
-// outlives its other processes.
+// outlives its other processes, so an old kill explains nothing.
 func (t *task) Wait(ctx context.Context, stopped func(*jobapi.Stopped)) (driver.Exit, error) {
 	exit, err := t.abilities.Wait(ctx, stopped)
-	if s := exit.Status; t.layer != "" && s != nil && s.Signal != int(unix.SIGKILL) && s.Code != jobapi.CodeSignal+int(unix.SIGKILL) {
+	if t.layer != "" && exit.SinceKill > recentKill {
+		exit.OverLimit, exit.Starved = false, false
+	} else if s := exit.Status; t.layer != "" && s != nil && s.Signal != int(unix.SIGKILL) && s.Code != jobapi.CodeSignal+int(unix.SIGKILL) {
 		exit.OverLimit, exit.Starved = false, exit.Starved && s.Code != 0
 	}
 	return exit, err

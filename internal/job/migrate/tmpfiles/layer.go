@@ -183,6 +183,9 @@ func (l Layer) place(table mountTable, d destination, h *tar.Header, data io.Rea
 		}
 		return errs.E(errs.Busy, "", "", "the image has changed")
 	}
+	if h.Typeflag == tar.TypeSymlink && d.Chown(h.Uid, h.Gid) == nil && leadsTo(d, h.Linkname) {
+		return d.setAttributes(d.Name, h) // announceLink would take a new link for the job's own
+	}
 	if err := d.removeAll(); err != nil || h.Typeflag == tar.TypeChar {
 		return err
 	}
@@ -190,6 +193,16 @@ func (l Layer) place(table mountTable, d destination, h *tar.Header, data io.Rea
 		return l.at(h.Linkname, d.linkTo)
 	}
 	return d.create(h, data)
+}
+
+func leadsTo(d destination, target string) bool {
+	link, err := beneath.File{Handle: d.Dir}.Child(d.Base)
+	if err != nil {
+		return false
+	}
+	defer link.Close()
+	found, err := link.Readlink()
+	return err == nil && found == target
 }
 
 func updateDir(table mountTable, d destination, h *tar.Header) (err error) {

@@ -46,3 +46,17 @@ func TestNewTopLevelLinkFollowsAWhiteout(t *testing.T) {
 		t.Errorf("the link leads to %q, %v", target, err)
 	}
 }
+
+func TestTheImagesLinksKeepTheirOrigin(t *testing.T) {
+	l := testLayer(t)
+	link := string(l) + "/" + jobapi.LayerMerged + "/bin"
+	must(t, os.Symlink("usr/bin", link))
+	must(t, unix.Lsetxattr(link, "trusted.overlay.origin", nil, 0))
+	for _, target := range []string{"usr/bin", "elsewhere"} {
+		must(t, l.Unpack(bytes.NewReader(bundle(tar.Header{Typeflag: tar.TypeSymlink, Name: "/bin", Linkname: target})), nil, sameGroup))
+		_, err := unix.Lgetxattr(link, "trusted.overlay.origin", nil)
+		if got, _ := os.Readlink(link); got != target || (err == nil) != (target == "usr/bin") {
+			t.Errorf("the link to %s leads to %q; its origin: %v", target, got, err)
+		}
+	}
+}

@@ -51,6 +51,9 @@ func Main() int {
 		fmt.Fprintln(os.Stderr, "unum: the daemon starts this internal command; do not run it directly")
 		return jobapi.CodeFailed
 	}
+	if os.Remove(m.Dir+"/"+EvictedName) == nil {
+		fmt.Fprintln(os.Stderr, "unum: the container starts from its image: its own files were deleted while it was stopped, because the node's disk was nearly full")
+	}
 	signals := make(chan os.Signal, maxSignals)
 	var first *process
 	listener, err := m.setUp(daemon)

@@ -28,6 +28,9 @@ const bundle = "/run/unum-container"
 // Rootfs is the container's root, as runc sees it.
 const Rootfs = bundle + "/rootfs"
 
+// EvictedName is a file in Plan.Dir if the node has deleted the earlier content of the layer to free disk space.
+const EvictedName = "evicted"
+
 // SocketName is the monitor's socket in Plan.Dir. A connection begins with a Request.
 const SocketName = "control"
 
