@@ -24,7 +24,8 @@ func TestAnApplicationKeepsItsOrderAndItsSharedNetwork(t *testing.T) {
 	c.Push("plain:1", v1.Config{})
 	c.Says("echo IMAGE=$reg/plain:1 > .env; cat > compose.yaml <<'END'\n"+composeVPN+"END", "")
 	c.Fails("$zora apply --dry-run", 125, "may have the capability NET_ADMIN")
-	c.Says("set -e; unum image pull $reg/plain:1 >&2; unum drain n1 >&2; unum apply >&2; unum undrain n1 >&2", "")
+	// Job 1 is the registry, which would block the drain.
+	c.Says("set -e; unum image pull $reg/plain:1 >&2; unum kill -KILL 1; unum drain n1 >&2; unum apply >&2; unum undrain n1 >&2", "")
 
 	// running waits until a service runs on another node than not.
 	running := func(name, not string) view.ServiceJSON {
@@ -50,7 +51,7 @@ func TestAnApplicationKeepsItsOrderAndItsSharedNetwork(t *testing.T) {
 		}
 		return node
 	}
-	const take = "unum service exec media-web sh -c 'cat /data/stops; : > /data/stops'"
+	const take = "unum service exec media-web sh -c 'cat /data/stops; busybox dd if=/dev/null of=/data/stops conv=fsync 2> /dev/null'" // synced, because a node is killed next
 	node := serves("", "1")
 
 	c.Says("unum app run media client 'busybox wget -qO- localhost' 2> /dev/null < /dev/null", "vpn # 1 1 70\n")
