@@ -1232,12 +1232,11 @@ func (x *ScaleServiceRequest) GetReplicas() uint32 {
 }
 
 type StartServiceRequest struct {
-	state             protoimpl.MessageState `protogen:"open.v1"`
-	Name              string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Restart           bool                   `protobuf:"varint,2,opt,name=restart,proto3" json:"restart,omitempty"`                                              // also replace the replicas that run
-	AfterDependencies bool                   `protobuf:"varint,3,opt,name=after_dependencies,json=afterDependencies,proto3" json:"after_dependencies,omitempty"` // replicas that run are replaced only once the dependencies are met again
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Restart       bool                   `protobuf:"varint,2,opt,name=restart,proto3" json:"restart,omitempty"` // also replace the replicas that run
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StartServiceRequest) Reset() {
@@ -1280,13 +1279,6 @@ func (x *StartServiceRequest) GetName() string {
 func (x *StartServiceRequest) GetRestart() bool {
 	if x != nil {
 		return x.Restart
-	}
-	return false
-}
-
-func (x *StartServiceRequest) GetAfterDependencies() bool {
-	if x != nil {
-		return x.AfterDependencies
 	}
 	return false
 }
@@ -2026,11 +2018,10 @@ const file_services_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"E\n" +
 	"\x13ScaleServiceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
-	"\breplicas\x18\x02 \x01(\rR\breplicas\"r\n" +
+	"\breplicas\x18\x02 \x01(\rR\breplicas\"C\n" +
 	"\x13StartServiceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
-	"\arestart\x18\x02 \x01(\bR\arestart\x12-\n" +
-	"\x12after_dependencies\x18\x03 \x01(\bR\x11afterDependencies\"A\n" +
+	"\arestart\x18\x02 \x01(\bR\arestart\"A\n" +
 	"\x13ListServicesRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06output\x18\x02 \x01(\bR\x06output\"Z\n" +
