@@ -219,7 +219,7 @@ func (c *replica) mounts() []docker.MountPoint {
 // ports returns the exposed ports, with the bindings of those that are published.
 func (c *replica) ports() network.PortMap {
 	all := network.PortMap{}
-	for _, text := range slices.Concat(c.metadata().Exposed, c.metadata().ImageExposed) {
+	for _, text := range slices.Concat(c.metadata.Exposed, c.metadata.ImageExposed) {
 		if ports, err := network.ParsePortRange(text); err == nil {
 			for port := range ports.All() {
 				if len(all) == maxExposed {

@@ -2,11 +2,14 @@ package engine
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"net/url"
 	"strings"
 	"testing"
@@ -186,6 +189,84 @@ func TestNamesStayDistinctDuringAnUpdate(t *testing.T) {
 	}
 }
 
+func TestLabelsAreThoseOfTheServingVersion(t *testing.T) {
+	r := newRig(t)
+	const next ids.Job = 9
+	shown := func() (all []string) {
+		for _, c := range get[[]docker.Summary](r, "/containers/json?"+filtered(`{"name":["shop"]}`)) {
+			all = append(all, fmt.Sprint(c.Labels["tier"], len(c.Ports)))
+		}
+		return all
+	}
+	r.changeWeb(func(s *servicestate.Service, _ *jobstate.Job) {
+		s.Previous = new(s.Current)
+		s.Current.Number, s.Current.Spec.Metadata = 2, &servicestate.Metadata{Labels: map[string]string{"tier": "open"}}
+		s.Replicas = append(s.Replicas, servicestate.Replica{Job: next, Version: 2})
+		r.jobs[next] = jobstate.Job{ID: next, Incarnation: 1, Node: 2, State: jobstate.Running}
+	})
+	testenv.Await(t, "the new replica", func() bool { return len(shown()) == 2 })
+	r.same("beside the old replica", shown(), "[front4 front4]")
+
+	stream := json.NewDecoder(r.open(proxyJob, "GET /events?"+filtered(`{"event":["start"]}`)).Body)
+	r.changeWeb(func(s *servicestate.Service, _ *jobstate.Job) { s.Replicas[0].Retiring = true })
+	var m events.Message
+	r.must(stream.Decode(&m))
+	r.same("the event", m.Actor.Attributes["tier"], "open")
+	r.same("once that retires", shown(), "[open1 open1]")
+
+	r.changeWeb(func(s *servicestate.Service, _ *jobstate.Job) { s.Replicas = s.Replicas[:1] })
+	testenv.Await(t, "the new replica's end", func() bool { return len(shown()) == 1 })
+	r.same("while only a retiring replica runs", shown(), "[front4]")
+}
+
+func TestFailedRunsKeepTheirOutput(t *testing.T) {
+	r := newRig(t)
+	const first, unplaced, forgotten, next ids.Job = 6, 7, 8, 9
+	crashed := r.web().ID
+	r.print(webJob, 2, 1, "panic\n")
+	r.changeWeb(func(s *servicestate.Service, j *jobstate.Job) {
+		j.State, j.Code = jobstate.Exited, 2
+		s.Replicas, s.Failure = []servicestate.Replica{{Job: next, Version: 1}}, servicestate.Failure{Job: webJob, Version: 1}
+		s.FailedRuns = servicestate.FailedRuns{First: first, Latest: []ids.Job{unplaced, forgotten, webJob}}
+		r.jobs[first], r.jobs[unplaced] = jobstate.Job{Node: 2, State: jobstate.Exited, Code: 1}, jobstate.Job{State: jobstate.Exited}
+		r.jobs[next] = jobstate.Job{Incarnation: 1, Node: 2, State: jobstate.Running}
+	})
+	testenv.Await(t, "the successor", func() bool { return r.web().ID != crashed })
+	r.same("running", r.names(filtered(`{"name":["shop"]}`)), "/shop-web-1")
+	r.same("exited", r.names(filtered(`{"status":["exited"]}`)),
+		fmt.Sprintf("/%.12s_shop-web-1 /%.12s_shop-web-1", crashed, makeID("container", "shop-web", uint64(first))))
+	r.same("exit code", get[docker.InspectResponse](r, "/containers/"+crashed+"/json").State.ExitCode, "2")
+	r.same("output", r.ask(proxyJob, "GET /containers/"+crashed+"/logs?stderr=1"), "200 \x02\x00\x00\x00\x00\x00\x00\x06panic\n")
+}
+
+func TestATruncatedLogIsAnError(t *testing.T) {
+	r := newRig(t)
+	const logs = "/containers/shop-web-1/logs?stdout=1"
+	r.print(webJob, 1, 10, "one\n")
+	r.change(func() { r.logError = errors.New("node lost") })
+	for _, tty := range []bool{false, true} {
+		r.changeWeb(func(s *servicestate.Service, _ *jobstate.Job) { s.Current.Spec.Container.TTY = tty })
+		testenv.Await(t, "the terminal", func() bool { return r.web().Config.Tty == tty })
+		for _, query := range []string{"", "&tail=5", "&follow=1&until=20"} {
+			body, err := io.ReadAll(r.open(proxyJob, "GET "+logs+query).Body)
+			r.same(fmt.Sprint(tty, query), []any{bytes.Contains(body, []byte("one\n")), bytes.Contains(body, []byte("node lost")) != tty, err}, "[true true unexpected EOF]")
+		}
+	}
+
+	// A daemon that stops also closes the connection, but the handler may end first.
+	r.change(func() { r.logError = nil })
+	services, _ := r.Services()
+	web, err := replicasOf(services[len(services)-1], r.Job)
+	r.must(err)
+	s := &socket{tenant: newTenant(ana), cluster: r}
+	web[0].started = true
+	s.tenant.publish(web)
+	stopped, stop := context.WithCancel(t.Context())
+	stop()
+	defer func() { r.same("at a shutdown", recover(), http.ErrAbortHandler.Error()) }()
+	s.ServeHTTP(httptest.NewRecorder(), httptest.NewRequestWithContext(stopped, http.MethodGet, logs+"&follow=1", nil))
+}
+
 func TestLogs(t *testing.T) {
 	r := newRig(t)
 	r.print(webJob, 1, 10, "one\ntw")
@@ -243,6 +324,12 @@ func TestStats(t *testing.T) {
 	}
 	r.change(func() { r.silent = 2 })
 	r.same("a silent node", r.ask(proxyJob, "GET /containers/shop-web-1/stats?stream=0&one-shot=1")[:3], "503")
+	r.changeWeb(func(s *servicestate.Service, _ *jobstate.Job) { s.Replicas = nil })
+	var err error
+	for err == nil {
+		err = stream.Decode(&s)
+	}
+	r.same("the stream of a removed container", err, "EOF")
 }
 
 func TestLimits(t *testing.T) {

@@ -3,6 +3,7 @@ package engine
 import (
 	"fmt"
 	"maps"
+	"reflect"
 	"strings"
 	"time"
 
@@ -53,8 +54,8 @@ func eventsBetween(before, after []*replica, now time.Time) (all []event) {
 		} else if ran && !continues { // it has lost its node
 			add(events.ActionDie, c, unknownExit)
 		}
-		// Docker cannot relabel a container, so proxies read labels only after a start.
-		if c.running() && (!continues || !maps.Equal(was.metadata().Labels, c.metadata().Labels)) {
+		// Docker cannot relabel a container, so proxies read labels and ports only after a start.
+		if c.running() && (!continues || !reflect.DeepEqual(was.metadata, c.metadata)) {
 			add(events.ActionStart, c, 0)
 		}
 		if health := c.healthStatus(); (health == docker.Healthy || health == docker.Unhealthy) && (!continues || was.health != c.health) {
@@ -134,7 +135,7 @@ func (s *socket) events(c *call) error {
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return nil
+			return c.ctx.Err() // nil at the end of the period
 		}
 	}
 	return nil // the client has missed events, and lists the containers again when it reconnects

@@ -2,9 +2,11 @@ package engine
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"strconv"
+	"time"
 
 	"github.com/moby/moby/api/pkg/stdcopy"
 	"github.com/moby/moby/api/types"
@@ -55,11 +57,11 @@ func (s *socket) logs(c *call) (err error) {
 	ctx, stop := context.WithCancel(c.ctx)
 	defer stop()
 	w.stop = stop
-	if err = s.copyLog(ctx, r, w); err == nil || ctx.Err() != nil {
-		return nil
+	if err = s.copyLog(ctx, r, w); ctx.Err() != nil { // if the client has left, nobody reads this
+		err = errs.E(errs.Unavailable, "", "", "the log is incomplete, because the daemon has stopped serving this socket")
 	}
-	if c.begun && !w.raw {
-		return w.writeFrame(stdcopy.Systemerr, []byte(errs.Line(err)))
+	if err != nil && c.begun && !w.raw {
+		return cmp.Or(w.writeFrame(stdcopy.Systemerr, []byte(errs.Line(err))), err)
 	} else if errs.Has(err, errs.NotFound) { // the container does exist
 		return errs.E(errs.IO, "", "", "%s", errs.Line(err))
 	}
@@ -72,7 +74,8 @@ func (s *socket) copyLog(ctx context.Context, r *replica, w *logWriter) (err err
 	if n, err := strconv.ParseUint(w.call.query.Get("tail"), 10, 32); err == nil { // Docker takes all else for "all"
 		tail = new(uint32(n))
 	}
-	output, follow := s.cluster.Output(r.job.ID, tail), w.call.flag("follow") && r.state() != docker.StateExited
+	over := r.state() == docker.StateExited || !w.period.until.IsZero() && w.period.until.Before(time.Now())
+	output, follow := s.cluster.Output(r.job.ID, tail), w.call.flag("follow") && !over
 	if tail == nil {
 		err = output.Read(ctx, false, w.write)
 	} else {

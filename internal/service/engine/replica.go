@@ -30,6 +30,7 @@ const (
 type replica struct {
 	id, name string
 	labels   map[string]string
+	metadata *servicestate.Metadata
 	service  *servicestate.Service
 	version  *servicestate.Version
 	job      jobstate.Job // only the ID if the cluster has forgotten the job
@@ -53,7 +54,7 @@ func makeID(parts ...any) string {
 	return fmt.Sprintf("%x", sha256.Sum256(fmt.Appendln(nil, parts...)))
 }
 
-// replicasOf returns the containers of a service, those that are staying first.
+// replicasOf returns the containers of a service, first those that are staying, and last those that have failed earlier.
 func replicasOf(s *servicestate.Service, lookup func(ids.Job) (jobstate.Job, error)) (all []*replica, err error) {
 	if s.Current.App.Name == "" {
 		return nil, nil
@@ -65,25 +66,53 @@ func replicasOf(s *servicestate.Service, lookup func(ids.Job) (jobstate.Job, err
 		}
 		return 0
 	}
-	slices.SortStableFunc(listed, func(a, b servicestate.Replica) int { return leaving(a) - leaving(b) })
+	slices.SortStableFunc(listed, func(a, b servicestate.Replica) int { return leaving(a) - leaving(b) }) // the record has the oldest first
 	if len(listed) == 0 {
 		for _, job := range lastJobs(s) {
 			listed = append(listed, servicestate.Replica{Job: job, Version: s.Current.Number})
 		}
 	}
-	for i, r := range listed {
-		c := &replica{id: makeID("container", s.Name, uint64(r.Job)), service: s, version: s.VersionOf(&r), last: len(s.Replicas) == 0}
-		if c.version == nil || c.version.Spec.Image == "" { // the record drops the settings of an interrupted update
-			c.version = &s.Current
-		}
-		if c.job, err = lookup(r.Job); err != nil {
+	for _, r := range listed {
+		c, err := newReplica(s, r, lookup)
+		if err != nil {
 			return nil, err
 		}
-		c.job.ID = r.Job
-		c.setNameAndLabels(i + 1)
+		c.last = len(s.Replicas) == 0
 		all = append(all, c)
 	}
+	metadata := servingMetadata(s, all)
+	for i, c := range all {
+		c.setMetadata(metadata, i+1)
+	}
+	for _, job := range append([]ids.Job{s.Failure.Job, s.FailedRuns.First}, s.FailedRuns.Latest...) {
+		if job == 0 || slices.ContainsFunc(all, func(c *replica) bool { return c.job.ID == job }) {
+			continue
+		}
+		r := servicestate.Replica{Job: job, Version: s.Current.Number}
+		if job == s.Failure.Job { // the record has the version of no other
+			r.Version = s.Failure.Version
+		}
+		c, err := newReplica(s, r, lookup)
+		if err != nil {
+			return nil, err
+		}
+		if c.job.Node != 0 && c.job.State.Finished() { // without a node it has no output
+			c.setMetadata(metadata, 1)
+			c.name = c.id[:shortID] + "_" + c.name // as Compose renames a container that it replaces
+			all = append(all, c)
+		}
+	}
 	return all, nil
+}
+
+func newReplica(s *servicestate.Service, r servicestate.Replica, lookup func(ids.Job) (jobstate.Job, error)) (c *replica, err error) {
+	c = &replica{id: makeID("container", s.Name, uint64(r.Job)), service: s, version: s.VersionOf(&r)}
+	if c.version == nil || c.version.Spec.Image == "" { // the record drops the settings of an interrupted update
+		c.version = &s.Current
+	}
+	c.job, err = lookup(r.Job)
+	c.job.ID = r.Job
+	return c, err
 }
 
 // lastJobs returns the jobs that a service without replicas has run most recently.
@@ -96,15 +125,21 @@ func lastJobs(s *servicestate.Service) []ids.Job {
 	return nil
 }
 
-// metadata is that of the current version for all replicas. They share one address, and Traefik drops a router that
-// the old and the new container of an update define differently.
-func (c *replica) metadata() *servicestate.Metadata {
-	return cmp.Or(c.service.Current.Spec.Metadata, &servicestate.Metadata{})
+// servingMetadata returns the one metadata of all replicas. They share an address, and Traefik drops a router that two
+// containers define differently. It is that of the oldest replica that gets connections, because a new version's labels
+// may lack the authentication or the port that the old program needs.
+func servingMetadata(s *servicestate.Service, stayingFirst []*replica) *servicestate.Metadata {
+	v := &s.Current
+	if i := slices.IndexFunc(stayingFirst, func(c *replica) bool { return c.job.State == jobstate.Running }); i >= 0 {
+		v = stayingFirst[i].version
+	}
+	return cmp.Or(v.Spec.Metadata, &servicestate.Metadata{})
 }
 
-// setNameAndLabels follows Compose, for the service's container with this number.
-func (c *replica) setNameAndLabels(number int) {
-	m, app, source := c.metadata(), &c.service.Current.App, &c.service.Source
+// setMetadata sets the name and the labels as Compose does, for the service's container with this number.
+func (c *replica) setMetadata(m *servicestate.Metadata, number int) {
+	c.metadata = m
+	app, source := &c.service.Current.App, &c.service.Source
 	if c.name = cmp.Or(m.Name, fmt.Sprintf("%s-%s-%d", app.Name, app.Service, number)); m.Name != "" && number > 1 {
 		c.name = c.id[:shortID] + "_" + m.Name
 	}

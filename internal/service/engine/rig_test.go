@@ -51,6 +51,7 @@ type rig struct {
 	silent   ids.Node
 	asked    int // how often the silent node was sampled
 	measured int
+	logError error // follows the last piece of any output
 }
 
 func newRig(t *testing.T) *rig {
@@ -164,7 +165,7 @@ func (r *rig) Output(job ids.Job, _ *uint32) Output { return &jobOutput{rig: r, 
 func (o *jobOutput) Read(ctx context.Context, follow bool, out func(int, int64, []byte) error) error {
 	for {
 		o.mu.Lock()
-		changed, pieces, ended := o.changed.Wait(), o.output[o.job], o.jobs[o.job].State.Finished()
+		changed, pieces, ended, failure := o.changed.Wait(), o.output[o.job], o.jobs[o.job].State.Finished(), o.logError
 		o.mu.Unlock()
 		for ; o.next < len(pieces); o.next++ {
 			if p := pieces[o.next]; out(p.FD, p.Time, p.Data) != nil {
@@ -172,7 +173,7 @@ func (o *jobOutput) Read(ctx context.Context, follow bool, out func(int, int64, 
 			}
 		}
 		if !follow || ended {
-			return nil
+			return failure
 		}
 		select {
 		case <-changed:

@@ -106,7 +106,10 @@ func (s *socket) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	for name, value := range map[string]string{"Api-Version": apiVersion, "Ostype": "linux", "Content-Type": types.MediaTypeJSON, "X-Content-Type-Options": "nosniff"} {
 		w.Header().Set(name, value)
 	}
-	if err := s.dispatch(c, r); err != nil && !c.begun {
+	if err := s.dispatch(c, r); err != nil && c.begun {
+		c.flush()                   // the client gets what there is
+		panic(http.ErrAbortHandler) // and no regular end, which would say that this was all
+	} else if err != nil {
 		w.Header().Set("Content-Type", types.MediaTypeJSON)
 		w.WriteHeader(statusOf(err))
 		json.NewEncoder(c).Encode(common.ErrorResponse{Message: errs.Line(err)})

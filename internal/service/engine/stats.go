@@ -44,7 +44,9 @@ func (s *socket) stats(c *call) error {
 		}
 		all := s.tenant.containers()
 		i := slices.IndexFunc(all, func(other *replica) bool { return other.id == r.id })
-		if i < 0 {
+		if i < 0 && c.begun { // the stream ends with its container
+			return nil
+		} else if i < 0 {
 			return errs.E(errs.NotFound, "", "", "No such container: %s", r.id)
 		}
 		r = all[i]
