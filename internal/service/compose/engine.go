@@ -27,8 +27,28 @@ func (s *service) metadata() {
 	for key, value := range all {
 		s.spec.Metadata.Labels[strings.ToValidUTF8(key, "\uFFFD")] = strings.ToValidUTF8(value, "\uFFFD")
 	}
+	s.remarkOnProxyLabels(all)
 	if s.UseAPISocket {
 		s.engineSocket(s.at("use_api_socket"), dockerSocket)
+	}
+}
+
+// remarkOnProxyLabels says where the labels of Traefik and of caddy-docker-proxy route otherwise than under Docker.
+func (s *service) remarkOnProxyLabels(labels types.Mapping) {
+	var routed, sticky bool
+	for key, value := range labels {
+		key = strings.ToLower(key)
+		traefik := strings.HasPrefix(key, "traefik.") && !strings.EqualFold(labels["traefik.enable"], "false")
+		caddy := strings.HasPrefix(key, "caddy") && strings.Contains(key, "reverse_proxy")
+		routed = routed || traefik || caddy
+		sticky = sticky || traefik && strings.Contains(key, ".loadbalancer.sticky") && !strings.EqualFold(value, "false") ||
+			caddy && strings.HasSuffix(key, ".lb_policy") && (strings.Contains(value, "cookie") || strings.Contains(value, "hash"))
+	}
+	if routed && s.NetworkMode == "host" {
+		s.at("network_mode").remark("a proxy that routes by labels reaches this service only if both run on one node; share a network with the proxy, or place both on that node")
+	}
+	if sticky && s.GetScale() > 1 {
+		s.at("labels").remark("sticky sessions do not work: all replicas have one address, and Unum balances its connections; run one replica")
 	}
 }
 
@@ -43,6 +63,7 @@ func (s *service) engineSocket(k key, target string) {
 		s.option(k, &api.ContainerOptions{EngineSockets: []string{target}})
 	}
 	k.remark("Docker's socket is read-only, and shows only your applications; control is unavailable, so this service cannot start, stop, update or enter containers")
+	k.remark("only root, the service's user and its group can open Docker's socket; if the image switches to another user, put that user's group first in group_add")
 	if s.NetworkMode == "host" || s.NetworkMode == "bridge" {
 		k.remark("with network_mode: %s, this service cannot reach the addresses of other applications' containers; share a network with them", s.NetworkMode)
 	}

@@ -26,3 +26,25 @@ func TestDockersSocket(t *testing.T) {
 		wantAll(t, got, want...)
 	}
 }
+
+func TestRemarksOnProxyLabels(t *testing.T) {
+	const host, two, cookie = "\n    network_mode: host", "\n    scale: 2", "traefik.http.services.a.loadBalancer.sticky.cookie"
+	const node, sticky = "only if both run on one node", "sticky sessions"
+	for text, want := range map[string][]string{
+		"[traefik.enable=true]" + host:                 {node, "!" + sticky},
+		"[caddy_0.reverse_proxy=x]" + host:             {node},
+		"[traefik.enable=false]" + host:                {"!" + node},
+		"[note=a]" + host:                              {"!" + node},
+		"[" + cookie + "=true]" + two:                  {sticky, "!" + node},
+		"[caddy.reverse_proxy.lb_policy=cookie]" + two: {sticky},
+		"[" + cookie + "=true]":                        {"!" + sticky},
+		"[" + cookie + "=false]" + two:                 {"!" + sticky},
+		"[traefik.enable=true]" + two:                  {"!" + sticky},
+	} {
+		a, err := Load(t.Context(), files{"compose.yaml": web + "    labels: " + text}.input())
+		if err != nil {
+			t.Fatal(err)
+		}
+		wantAll(t, text+"\n"+strings.Join(a.Remarks, "\n"), want...)
+	}
+}

@@ -14,7 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/job/driver/runc/monitor"
 )
 
-// A client that connects between two daemons is served by the second, whichever user it is in the container.
+// A client that connects between two daemons is served by the second.
 func TestEngineSocketOutlivesItsServer(t *testing.T) {
 	for _, user := range []idmap.IDs{{}, ana} {
 		t.Run(fmt.Sprint(user.UID), func(t *testing.T) {
@@ -40,6 +40,23 @@ func TestEngineSocketOutlivesItsServer(t *testing.T) {
 			}
 			j.wait()
 			r.same(strings.TrimSpace(j.output("out")+j.output("err")), "first second")
+		})
+	}
+}
+
+func TestEngineSocketBelongsToTheContainersUser(t *testing.T) {
+	for _, user := range []idmap.IDs{{}, ana} {
+		t.Run(fmt.Sprint(user.UID), func(t *testing.T) {
+			r := newRig(t, user)
+			for want, o := range map[string]container.Options{
+				"0:0 660":   {},
+				"33:34 660": {User: "web"},
+				"0:8 660":   {GroupAdd: []string{"mail", "7"}},
+				"33:7 660":  {User: "web", GroupAdd: []string{"7"}},
+			} {
+				o.Confined, o.EngineSockets = true, []string{"/s"}
+				r.prints(o, "stat -c '%u:%g %a' /s", want)
+			}
 		})
 	}
 }

@@ -3,6 +3,7 @@ services:
   cli:
     image: ${REG}/cli:1
     volumes: ["/var/run/docker.sock:/var/run/docker.sock:ro"]
+    group_add: ["999"] # for the user web
   talker:
     image: ${REG}/app:1
     container_name: Talker

@@ -3,6 +3,7 @@ package monitor
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"net"
 	"os"
 
@@ -24,10 +25,16 @@ func (p *preparation) addEngineSocket() (err error) {
 	if p.engine, err = unix.Socket(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0); err != nil {
 		return os.NewSyscallError("socket", err)
 	}
-	// Every user may connect: the path exists only in this container, which has no group of the node's to grant access with.
-	uid, gid := p.mapping().Of(0, 0)
+	// As under Docker, a worker that has dropped its privileges cannot connect. Files name Docker's group in group_add.
+	owner := p.first
+	if groups := p.Options.GroupAdd; len(groups) > 0 {
+		if owner, _, err = p.identify(fmt.Sprintf("%d:%s", owner.UID, groups[0])); err != nil {
+			return err
+		}
+	}
+	uid, gid := p.mapping().Of(owner.UID, owner.GID)
 	return os.NewSyscallError("create Docker's socket", cmp.Or(unix.Bind(p.engine, &unix.SockaddrUnix{Name: path}),
-		unix.Chown(path, int(uid), int(gid)), unix.Chmod(path, 0o666), unix.Listen(p.engine, unix.SOMAXCONN)))
+		unix.Chown(path, int(uid), int(gid)), unix.Chmod(path, 0o660), unix.Listen(p.engine, unix.SOMAXCONN)))
 }
 
 // sendEngineSocket answers Request.Engine.

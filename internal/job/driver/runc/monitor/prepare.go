@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/auth/idmap"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/job/container"
 	"github.com/unum-os/unum/internal/job/jobapi"
@@ -25,6 +26,7 @@ import (
 type preparation struct {
 	*monitor
 	binds []mounts.Staged
+	first idmap.IDs // the user of the first process
 }
 
 // prepare does all that precedes runc.
@@ -34,6 +36,7 @@ func (m *monitor) prepare() (result Prepared, err error) {
 		if result.User, result.Home, err = m.firstUser(); m.Mounts != nil {
 			m.Mounts.Account = result.User
 		}
+		p.first = result.User
 		return err
 	}
 	for _, step := range []func() error{mountBundle, m.mountRoot, identify, m.tuneNetwork, p.addDevices, p.addSysfs, p.addNameFiles,
