@@ -58,7 +58,7 @@ func TestAnApplicationKeepsItsOrderAndItsSharedNetwork(t *testing.T) {
 
 	// The next daemon still knows which network the client shares.
 	c.Lab("restart", node)
-	node = serves("", "1")
+	serves("", "1")
 	restarts := running("client", "").Restarts
 	c.Says("unum service exec media-vpn touch /dev/shm/quit || :", "")
 	c.AwaitService("n1", "media-client", "restarted", func(s view.ServiceJSON) bool { return s.Restarts > restarts })
