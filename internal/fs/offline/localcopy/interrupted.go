@@ -1,6 +1,24 @@
 package localcopy
 
-import "github.com/unum-os/unum/internal/fs/meta"
+import (
+	"syscall"
+
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+// creation describes the inode that an interrupted creation may have left in the volume. Its number is unknown.
+type creation struct {
+	Kind   uint32 `cbor:"1,keyasint"`
+	Uid    uint32 `cbor:"2,keyasint,omitempty"`
+	Target string `cbor:"3,keyasint,omitempty"`
+}
+
+// matches reports whether an inode is what the creation makes, and has not changed since. The same user may have made it
+// on another node instead, but then it holds nothing that could be lost.
+func (c *creation) matches(v *version) bool {
+	a := &v.Attr
+	return v.kind() == c.Kind && a.Uid == c.Uid && v.Target == c.Target && a.Size == uint64(len(c.Target)) && a.Ctime == a.Btime && a.Volume == 0
+}
 
 // interrupted records what the operation may have done in the volume, if a disconnection has hidden its outcome. The
 // rebase would otherwise take that for another node's work.
@@ -11,6 +29,11 @@ func (f *following) interrupted() {
 		return
 	}
 	switch links := f.links(); f.op.Kind {
+	case meta.OpCreate:
+		if f.op.Flags&meta.CreateTmpfile == 0 && f.tree.at(links[0]) == nil {
+			f.pending.addTried(links[0], nil)
+			f.pending.changeAt(links[0]).Creation = &creation{Kind: f.op.Mode & syscall.S_IFMT, Uid: f.op.Uid, Target: f.op.Target}
+		}
 	case meta.OpUnlink, meta.OpRmdir:
 		f.pending.addTried(links[0], nil)
 	case meta.OpLink:
@@ -30,4 +53,20 @@ func (f *following) interrupted() {
 			f.tree.markUnsaved(n)
 		}
 	}
+}
+
+// leftover returns a node for the inode that an interrupted creation has left under a name, so that the push removes or
+// replaces it. It returns nil if there is none, or if the repeated creation still has the name and can adopt that inode.
+func (r *rebase) leftover(l Link, c *creation) *node {
+	theirs := r.version(r.at(l))
+	if theirs == nil || !c.matches(theirs) || r.mergeable(l, theirs) || r.blind {
+		return nil
+	}
+	n := r.cache.intern(theirs.Attr)
+	if len(n.names) > 0 || n.Base != nil { // another node has moved a known inode to the name
+		return nil
+	}
+	r.pending.pinBase(n)
+	n.Cur.Attr.Nlink, n.Last = 0, l
+	return n
 }

@@ -17,6 +17,9 @@ type interrupted struct {
 }
 
 func (l interrupted) change(op meta.Op) (ids.Inode, error) {
+	if l.Disconnected() {
+		return l.laptop.change(op)
+	}
 	err := l.Follower.Follow(l.t.Context(), op, false, func() (meta.Attr, error) {
 		if l.arrives {
 			_, err := l.link.do(op)
@@ -44,6 +47,16 @@ func TestInterruptedChange(t *testing.T) {
 		{"", "link a b", "remove b", "", "a=0", 0},
 		{"append a 1", "chmod a 600", "append a 2", "", "a=012:600", 0},
 		{"write b 1", "rename b a", "replace a 2", "write a C", "a=C a!=2", 1},
+		{"", "write b 1", "", "", "a=0 b=1", 0},
+		{"", "write b 1", "rename b a", "", "a=1", 0},
+		{"", "write b 1", "remove b", "", "a=0", 0},
+		{"", "write b 1", "rename a b", "", "b=0", 0},
+		{"", "write b 1", "remove b; mkdir b", "", "a=0 b/", 0},
+		{"", "write b 1", "remove b", "write b C", "a=0 b=C", 0},
+		{"", "mkdir d", "write d/f 1", "", "a=0 d/ d/f=1", 0},
+		{"", "mkdir d", "write d/f 1; rename d e", "", "a=0 e/ e/f=1", 0},
+		{"", "mkdir d", "remove d", "", "a=0", 0},
+		{"", "symlink s a", "remove s", "", "a=0", 0},
 	} {
 		for _, i := range []interrupted{{arrives: true}, {arrives: true, reply: errs.Timeout.Err()}, {reply: errs.Timeout.Err()}} {
 			t.Run(fmt.Sprint(c, i.arrives, i.reply), func(t *testing.T) {

@@ -18,6 +18,8 @@ type change struct {
 	Was   ids.Inode `cbor:"1,keyasint,omitempty"` // 0: the name was absent
 	At    Tick      `cbor:"2,keyasint"`
 	Tried []tried   `cbor:"3,keyasint,omitempty"` // tentative values, any of which the volume may have
+	// Creation is set, together with a tentative value, if the volume may have a new inode of this machine under the name.
+	Creation *creation `cbor:"4,keyasint,omitempty"`
 }
 
 type tried struct {
@@ -187,7 +189,9 @@ func (p *pendingSet) setBase(l Link, was *node, tries []tried) {
 		d.setChanged(l.Name, false)
 		return
 	}
-	c.Was, c.Tried = idOf(was), tries
+	if c.Was, c.Tried = idOf(was), tries; len(tries) == 0 {
+		c.Creation = nil
+	}
 	if was != nil {
 		p.pinBase(was)
 		was.former = append(was.former, l)

@@ -1,6 +1,7 @@
 package localcopy
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -92,6 +93,9 @@ func (r *rebase) resolveTentativeEntry(l Link) {
 		if n := r.tree.node(t.ID); r.leadsTo(l, n) {
 			was = n
 		}
+	}
+	if c.Creation != nil && !r.leadsTo(l, was) {
+		was = cmp.Or(r.leftover(l, c.Creation), was)
 	}
 	if !r.blind {
 		r.pending.setBase(l, was, nil)
