@@ -206,7 +206,7 @@ func TestClientNode(t *testing.T) {
 		}
 	}
 	awaitVoters(t, n1, 1)
-	for _, m := range []string{stateclient.MethodPropose, access.MethodFetchKey, access.MethodSendKey, access.MethodJoin, "vice.open", "vice.txflush", "vice.txrecall", "vice.txprepare", "vice.txstep", "vice.txprogress", "tx.running", "block.get", "block.put", "block.catchup", "refs.read", "refs.references", "refs.hint", "job.list"} {
+	for _, m := range []string{stateclient.MethodPropose, access.MethodFetchKey, access.MethodSendKey, access.MethodJoin, "vice.open", "vice.txflush", "vice.txrecall", "vice.txprepare", "vice.txstep", "vice.txprogress", "tx.running", "block.get", "block.put", "block.catchup", "block.fence", "refs.read", "refs.references", "refs.hint", "job.list"} {
 		if _, err := c.ep.Call(ctx, 1, m, nil, nil, nil); !errs.Has(err, errs.Unauthorized) {
 			t.Errorf("%s: %v", m, err)
 		}

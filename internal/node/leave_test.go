@@ -6,6 +6,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -20,6 +21,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/job/agent"
 	"github.com/unum-os/unum/internal/member/access"
@@ -509,6 +511,48 @@ func TestLeaverTakesNoBlocks(t *testing.T) {
 		t.Error(err)
 	}
 	awaitVoters(t, n3, 1, 2, 3)
+}
+
+// A writer that has stored a block before a node left must store it again, because the node has handed over only the
+// referenced blocks. If all holders of the block have left, the reference would lead nowhere.
+func TestLeaverFencesDelayedWriters(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
+	defer cancel()
+	n1, _ := founded(t)
+	n2, _, _ := join(t, ctx, n1, state.RoleStore)
+	join(t, ctx, n1, state.RoleStore)
+	awaitVoters(t, n1, 1, 2, 3)
+	prepare := func() (commit func() error) {
+		batch, err := n1.fs.tree.Begin(ctx, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		ino, err := batch.Reserve(ctx, 1)
+		if err != nil {
+			t.Fatal(err)
+		}
+		name, err := batch.Store(ctx, []byte("late"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return func() error {
+			_, err := batch.Commit(ctx, 0, nil, []meta.Op{{Kind: meta.OpCreate, Parent: ids.RootInode, Name: "f", Ino: ino, Mode: syscall.S_IFREG | 0o644},
+				{Kind: meta.OpWrite, Ino: ino, Size: 4, Extents: []meta.Extent{{Len: 4, Block: &name}}}})
+			return err
+		}
+	}
+	delayed := prepare()
+	if err := n2.leaver.Leave(ctx, func(string) {}); err != nil {
+		t.Fatal(err)
+	}
+	if err := delayed(); !errs.Has(err, errs.BlockTooOld) {
+		t.Fatalf("the delayed commit: %v", err)
+	}
+	if err := prepare()(); err != nil {
+		t.Errorf("the repeated commit: %v", err)
+	}
 }
 
 // A leaving that no majority has heard of in time does not take effect when there is

@@ -174,7 +174,8 @@ func (n *Node) openUpkeep() {
 	n.leaver = leave.New(leave.Config{
 		Self: n.id, Role: n.file.Role, Log: n.cfg.Log, State: n.state, Catalog: n.catalog, Replicas: n.replicas,
 		Tracker: n.tracker, Addresses: n.addrs, Authority: n.authority, Certificate: n.cert, Callers: n.callers,
-		Layout: n.layout, Journals: n.store.blocks.Journals, Files: n.fs.tree, Registry: n.job.registry, Manager: n.job.manager, Home: n.job.home,
+		Layout: n.layout, Journals: n.store.blocks.Journals, Collector: n.store.blocks.Collector,
+		Files: n.fs.tree, Registry: n.job.registry, Manager: n.job.manager, Home: n.job.home,
 		Drainer: n.job.drainer, Stop: func(cause error) { n.end(cause) }, CheckSent: n.checkSent, FlushRemote: n.fs.remote.Flush,
 		Borrowers: func() []ids.Node { return n.job.mount.borrowers() },
 	})

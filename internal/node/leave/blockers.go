@@ -35,6 +35,22 @@ func (lv *Leaver) unplaced(selves map[ids.Node]members.Report) string {
 	return ""
 }
 
+// fenceWriters has one keeper fence all volumes, once. The keepers fetch only referenced blocks, so a delayed writer
+// could otherwise refer to a block after all the nodes that stored it have left.
+func (lv *Leaver) fenceWriters(ctx context.Context, keepers []ids.Node) error {
+	for _, k := range keepers {
+		if lv.fenced.Load() {
+			break
+		}
+		if err := lv.cfg.Collector.FenceWriters(ctx, k); err == nil {
+			lv.fenced.Store(true)
+		} else if !errs.Has(err, errs.NotSupported) { // if all keepers run release 0.4, the node leaves as under that release
+			return err
+		}
+	}
+	return nil
+}
+
 // uninformed makes each keeper read all volumes once. It returns "" if all had done so before the call, so that their
 // reports cover every reference to a block that this node accepted.
 func (lv *Leaver) uninformed(ctx context.Context, keepers []ids.Node) (why string) {
@@ -106,14 +122,16 @@ func (lv *Leaver) Blocker(ctx context.Context, unseated *bool) (string, error) {
 		return fmt.Sprintf("for a job that runs on %v with this node's files", nodes[0]), nil
 	}
 	if !*unseated {
-		// What this node had taken and is named up to here, others have before it goes.
-		// What a writer that was held up names later is on a majority of the voters that
-		// were: docs/internals/blocks.md says when that is not enough.
 		*unseated = true
+		lv.fenced.Store(false)
 		lv.caughtUp.Clear()
+		return "for every volume to end the writes that rely on this node", nil
 	}
 	if why := lv.unplaced(selves); why != "" {
 		return why, nil
+	}
+	if err := lv.fenceWriters(ctx, lv.cfg.Layout.Keepers(voters)); err != nil {
+		return "", err
 	}
 	if why := lv.uninformed(ctx, lv.cfg.Layout.Keepers(voters)); why != "" {
 		return why, nil

@@ -46,12 +46,13 @@ type Config struct {
 	CheckSent   func() error // fails while offline changes are unsent, or files unpublished
 
 	// These are nil unless this is a storage node.
-	Journals *block.Journals
-	Files    *client.Tree
-	Registry *dispatch.Registry
-	Manager  *agent.Manager
-	Home     *home.Home
-	Drainer  *dispatch.Drainer
+	Journals  *block.Journals
+	Collector *block.Collector
+	Files     *client.Tree
+	Registry  *dispatch.Registry
+	Manager   *agent.Manager
+	Home      *home.Home
+	Drainer   *dispatch.Drainer
 
 	FlushRemote func(context.Context) error // for the volumes of other sites
 	Borrowers   func() []ids.Node           // see hostfs.Server.Borrowers
@@ -65,7 +66,8 @@ type Leaver struct {
 	FlushLimit time.Duration
 
 	attempts  attempts
-	caughtUp  sync.Map // the keepers that have been told to read all volumes, since this node stopped accepting blocks
+	caughtUp  sync.Map    // the keepers that have been told to read all volumes, since this node stopped accepting blocks
+	fenced    atomic.Bool // the volumes refuse new references to the blocks that this node has accepted
 	committed atomic.Bool
 	left      atomic.Bool // the cluster state has recorded it
 	failure   error       // set by RunFlush and RunRecord, which stop one after the other

@@ -180,7 +180,7 @@ func (gc *Collector) collectVolume(ctx context.Context, v ids.Volume, out *outco
 	defer wg.Wait()
 	limited, cancel := context.WithCancel(ctx)
 	defer cancel()
-	out.onUnfenced = sync.OnceFunc(func() { wg.Go(func() { fenced <- gc.awaitFence(limited, v, fence) }) })
+	out.onUnfenced = sync.OnceFunc(func() { wg.Go(func() { fenced <- gc.awaitFence(limited, v, fence, false) }) })
 	if err := gc.collectQueued(ctx, v, ask, true, out); err != nil || out.unfenced == 0 {
 		return err
 	}
@@ -208,50 +208,6 @@ func (gc *Collector) references(ctx context.Context, v ids.Volume, names []ids.B
 		err = errs.E(errs.Corrupt, "ask for references", "", "%d answers for %d blocks", len(a.Referenced), len(names))
 	}
 	return a, err
-}
-
-// watchCollections reads a volume's collection number until done accepts it or the volume is gone. It reads again at
-// once if the number has changed.
-func (gc *Collector) watchCollections(ctx context.Context, v ids.Volume, done func(ctx context.Context, n uint64) bool) error {
-	ctx, cancel := context.WithTimeout(ctx, fenceLimit)
-	defer cancel()
-	for last, repeated := uint64(0), false; !gc.gone(v); {
-		a, err := gc.references(ctx, v, nil)
-		if err == nil && done(ctx, a.Collections) {
-			break
-		} else if errs.Has(err, errs.NotFound) && !gc.gone(v) { // a recovery has undone its creation
-			return err
-		}
-		if (err != nil || repeated && a.Collections == last) && !clock.Sleep(ctx, gc.times.tick) {
-			return errors.Join(errs.E(errs.Timeout, "collect blocks", "", "the volume has no reachable leader, or is still building its index"), err)
-		}
-		last, repeated = a.Collections, true
-	}
-	return nil
-}
-
-// beginFence returns a fence for the puts before a stamp. It is zero if the volume is gone.
-func (gc *Collector) beginFence(ctx context.Context, v ids.Volume, began claims.Stamp) (fence claims.Fence, err error) {
-	err = gc.watchCollections(ctx, v, func(_ context.Context, n uint64) bool {
-		fence = claims.NewFence(began, n)
-		return true
-	})
-	return fence, err
-}
-
-// awaitFence advances a volume's collection number to a fence.
-func (gc *Collector) awaitFence(ctx context.Context, v ids.Volume, fence claims.Fence) error {
-	return gc.watchCollections(ctx, v, func(ctx context.Context, n uint64) bool {
-		if n >= fence.Until {
-			return true
-		}
-		ctx, cancel := context.WithTimeout(ctx, gc.times.call)
-		defer cancel()
-		if err := gc.cfg.Volumes.Advance(ctx, v, n, gc.schedule.urgent()); err != nil {
-			gc.log.Debug("cannot start garbage collection yet", "volume", uint64(v), "err", err)
-		}
-		return false
-	})
 }
 
 // question asks which blocks are referenced. final tells whether the answer holds for all references that could rely

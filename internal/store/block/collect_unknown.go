@@ -13,7 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/store/claims/claimdb"
 )
 
-// auditors is how many volumes are fenced at a time to release claims.Unknown.
+// auditors is how many volumes are fenced at a time, when all of them must be.
 const auditors = 256
 
 // audit is an attempt to release the claims of claims.Unknown that are older than a stamp. It outlasts a collection,
@@ -83,7 +83,7 @@ func (gc *Collector) collectUnknown(ctx context.Context, out *outcome) error {
 func (gc *Collector) attributeAll(ctx context.Context, v ids.Volume, began claims.Stamp, unknown int) error {
 	fence, err := gc.beginFence(ctx, v, began)
 	if err == nil {
-		err = gc.awaitFence(ctx, v, fence)
+		err = gc.awaitFence(ctx, v, fence, false)
 	}
 	if err != nil || gc.gone(v) {
 		return err

@@ -58,6 +58,7 @@ func New(cfg Config) *Store {
 		cfg.RPC.Handle(methodConfirm, s.server.serveConfirm)
 		cfg.RPC.Handle(methodRecompute, s.Checker.serveRecompute)
 		cfg.RPC.Handle(methodCatchUp, s.Journals.serveCatchUp)
+		cfg.RPC.Handle(methodFence, s.Collector.serveFence)
 	}
 	return s
 }
