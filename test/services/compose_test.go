@@ -91,3 +91,18 @@ func TestAnAccountKeepsItsNameWhileItHasSecrets(t *testing.T) {
 	c.QFails("n1", "unum user add ana --uid 1", 125, "whose secrets would stop working")
 	c.Q("n1", "unum user add $(id -un 1) --uid 1 && "+daemon+"unum service create app --secret pw -- sleep 999")
 }
+
+func TestADataContainerLendsItsVolumes(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Services)
+	testenv.Program(t, "runc")
+	t.Parallel()
+	c := harness.UpWithImages(t)
+	c.Push("db:1", v1.Config{StopSignal: "KILL", Cmd: []string{"sleep", "999"}, Volumes: map[string]struct{}{"/var/lib/db": {}}})
+	const volume = harness.ShopVolumes + "shop-data._var_lib_db"
+	c.Says(`echo "{name: shop, services: {data: {image: '$reg/db:1', command: [sh, -c, 'exit 0']}, db: {image: '$reg/db:1', volumes_from: [data]},
+		backup: {image: '$reg/db:1', volumes_from: ['db:ro']}}}" | tr -d '\t' > compose.yaml; $zora apply | tail -1`, "application shop is running\n")
+	c.Says("$zora service exec shop-db sh -c 'echo row > /var/lib/db/table'; cat "+volume+"/table; ls "+harness.ShopVolumes, "row\nshop-data._var_lib_db\n")
+	c.Says("$zora service exec shop-backup sh -c 'cat /var/lib/db/table; echo > /var/lib/db/table || echo refused'", "row\nrefused\n")
+	c.Says("$zora apply --dry-run | grep -c 'shop-\\(db\\|backup\\): no change'", "2\n")
+	c.Says("$zora app remove shop --volumes >&2; ls "+harness.ShopVolumes, "")
+}

@@ -39,6 +39,7 @@ type Plan struct {
 	user      User
 	workspace Workspace
 	app       *compose.App
+	was       *App // as deployed; it may be empty
 }
 
 // Step is the change of one service.
@@ -54,6 +55,7 @@ func (u User) Plan(ctx context.Context, a *compose.App, w Workspace, o Options) 
 	if err != nil {
 		return nil, err
 	}
+	p.was = was
 	for _, s := range a.Services {
 		s.Request.Source, p.Steps = a.Source, append(p.Steps, Step{Service: s})
 	}
@@ -131,7 +133,9 @@ func (p *Plan) check(ctx context.Context, kept []*api.Service) (remarks []string
 		for _, remark := range s.Change.Remarks {
 			remarks = append(remarks, s.Where+": "+remark)
 		}
+		remarks = append(remarks, imageDifferences(s, req)...)
 	}
+	remarks = append(remarks, p.generalDifferences()...)
 	for _, orphan := range kept {
 		remarks = append(remarks, fmt.Sprintf("service %s is no longer in the Compose file; --remove-orphans removes it", orphan.Name))
 	}
@@ -145,8 +149,11 @@ func (p *Plan) requests(ctx context.Context, dryRun bool) (requests []*api.PutSe
 		req := proto.CloneOf(s.Request)
 		req.DryRun, requests, specs = dryRun, append(requests, req), append(specs, req.Spec)
 	}
-	remarks, err = p.workspace.Place(ctx, p.app, specs, dryRun)
-	return requests, remarks, err
+	if remarks, err = p.inheritMounts(requests); err != nil {
+		return nil, nil, err
+	}
+	placed, err := p.workspace.Place(ctx, p.app, specs, dryRun)
+	return requests, append(remarks, placed...), err
 }
 
 // put sends a request, bound to the versions that the earlier steps give to its dependencies.

@@ -27,7 +27,7 @@ func (n *dyingNode) List(context.Context, *api.ListServicesRequest, ...grpc.Call
 }
 
 func (n *dyingNode) Put(_ context.Context, req *api.PutServiceRequest, _ ...grpc.CallOption) (*api.ServiceChange, error) {
-	change := new(api.ServiceChange)
+	change := &api.ServiceChange{Created: n.services[req.Name] == nil}
 	if !proto.Equal(n.services[req.Name].GetSpec(), req.Spec) {
 		change.Differences = []string{"some"}
 	}

@@ -48,6 +48,8 @@ type Service struct {
 	Where   string // FILE:LINE: KEY
 	Request *api.PutServiceRequest
 	ImageSource
+	VolumesFrom []VolumeSource
+	Unset       []string // variables that environment lists, but that have no value
 }
 
 // Secret is a value that must be stored before the services that use it.

@@ -25,6 +25,15 @@ func (s *service) container() {
 	s.spec.Container = &api.ContainerOptions{Confined: true, Privileged: s.Privileged, ReadOnly: s.ReadOnly, Init: s.Init != nil && *s.Init,
 		Tty: s.Tty, StdinOpen: s.StdinOpen, GroupAdd: s.GroupAdd, ShmSize: uint64(max(s.ShmSize, 0)),
 		PidsLimit: uint32(min(max(s.PidsLimit, s.limits().Pids, 0), math.MaxUint32))}
+	if s.Privileged {
+		s.at("privileged").remark("the cgroups stay read-only, so neither systemd nor Docker runs in this container")
+	}
+	if s.StdinOpen {
+		s.at("stdin_open").remark("the input stays open, but nothing can attach to it; use unum service exec")
+	}
+	if s.NetworkMode == "host" && s.Hostname == "" {
+		s.at("network_mode").remark("the container's host name is %s, not its node's; set hostname if the program needs another", s.hostname())
+	}
 	s.option(s.at("hostname"), &api.ContainerOptions{Hostname: s.hostname()})
 	s.option(s.at("user"), &api.ContainerOptions{User: s.User})
 	s.option(s.at("cap_add"), &api.ContainerOptions{CapAdd: s.CapAdd})

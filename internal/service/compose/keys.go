@@ -71,7 +71,7 @@ func serviceKeys() rules {
 		"cap_add cap_drop privileged security_opt read_only init tty stdin_open":      honoured,
 		"cpus cpu_quota cpu_period mem_limit mem_reservation pids_limit shm_size":     honoured,
 		"container_name links expose network_mode dns dns_opt dns_search extra_hosts": honoured,
-		"pull_policy sysctls tmpfs labels label_file use_api_socket":                  honoured,
+		"pull_policy sysctls tmpfs labels label_file use_api_socket volumes_from":     honoured,
 
 		"x-unum":          keys(rules{"hosts address labels health health_timeout patience": honoured}),
 		"depends_on":      named(rules{"condition required restart": honoured}),
@@ -112,7 +112,6 @@ func serviceKeys() rules {
 		"ipc uts cgroup userns_mode":    refused("a container cannot share this namespace", "", "private", "shareable"),
 		"mac_address":                   refused("only the IPv4 address of an interface can be chosen"),
 		"external_links":                refused("links to other applications are not supported; join an external network"),
-		"volumes_from":                  refused("mounts cannot be inherited; mount the same named volumes"),
 		"pre_start post_start pre_stop": refused("hooks are not supported; use a service that exits, with depends_on"),
 	}
 }

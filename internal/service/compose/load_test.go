@@ -38,6 +38,9 @@ func describe(a *App, err error) string {
 		if s.ImageSource != (ImageSource{}) {
 			text += fmt.Sprintf("pull %d, build %+v\n", s.Pull, s.Build)
 		}
+		if s.VolumesFrom != nil {
+			text += fmt.Sprintf("volumes from %+v\n", s.VolumesFrom)
+		}
 	}
 	return text
 }
@@ -124,6 +127,23 @@ func TestRemarks(t *testing.T) {
 	}
 	wantAll(t, strings.Join(a.Remarks, "\n"), "compose.override.yml: not read", "compose.yaml:4: services.web.annotations: has no effect",
 		":5: services.web.user: the variable WHO", ":6: services.web.ports: port 80 is open only", "!:7:", ":8: services.web.x-other")
+}
+
+func TestHonouredKeysThatDiffer(t *testing.T) {
+	for keys, want := range map[string]string{
+		"privileged: true":    ":4: services.web.privileged: the cgroups stay read-only",
+		"stdin_open: true":    ":4: services.web.stdin_open: the input stays open",
+		"network_mode: host":  ":4: services.web.network_mode: the container's host name is web",
+		"mem_reservation: 1g": ":4: services.web.mem_reservation: it is no soft limit",
+		"deploy: {resources: {reservations: {memory: 1g}}}": ":4: services.web.deploy.resources.reservations.memory: it is no soft limit",
+		"network_mode: host\n    hostname: a":               "!services.web",
+	} {
+		a, err := Load(t.Context(), files{"compose.yaml": web + "    " + keys}.input())
+		if err != nil {
+			t.Fatal(err)
+		}
+		wantAll(t, strings.Join(a.Remarks, "\n"), want)
+	}
 }
 
 func TestUnsetVariables(t *testing.T) {

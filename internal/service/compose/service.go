@@ -61,7 +61,8 @@ func (r *reader) addService(config types.ServiceConfig) {
 		s.container, s.health, s.network, s.ports, s.mounts, s.metadata, s.files, s.extension, s.checkSharedLabels} {
 		step()
 	}
-	r.app.Services, r.app.Source.Services = append(r.app.Services, Service{s.key.String(), req, s.imageSource()}), append(r.app.Source.Services, req.Name)
+	out := Service{Where: s.key.String(), Request: req, ImageSource: s.imageSource(), VolumesFrom: s.volumesFrom(), Unset: s.unsetVariables()}
+	r.app.Services, r.app.Source.Services = append(r.app.Services, out), append(r.app.Source.Services, req.Name)
 }
 
 func (s *service) program() {
@@ -134,6 +135,12 @@ func (s *service) resources() {
 	quota := float32(max(s.CPUQuota, 0)) / float32(cmp.Or(s.CPUPeriod, defaultCPUPeriod))
 	s.spec.Cpus, s.spec.MaxCpus = widen(float32(reserved.NanoCPUs)), widen(cmp.Or(s.CPUS, float32(s.limits().NanoCPUs), quota))
 	s.spec.Memory, s.spec.MaxMemory = uint64(max(s.MemReservation, reserved.MemoryBytes, 0)), uint64(max(s.MemLimit, s.limits().MemoryBytes, 0))
+	if k := s.at("mem_reservation"); s.spec.Memory > 0 {
+		if s.MemReservation == 0 {
+			k = s.at("deploy.resources.reservations.memory")
+		}
+		k.remark("it is no soft limit: the service starts only on a node with that much free memory")
+	}
 }
 
 // widen keeps 0.1 from becoming 0.10000000149.

@@ -193,3 +193,13 @@ func (s *service) environment() {
 		s.spec.Env = append(s.spec.Env, []byte(name+"="+value))
 	}
 }
+
+// unsetVariables returns the variables that Docker would remove from the image's environment.
+func (s *service) unsetVariables() (names []string) {
+	for name, value := range sorted(s.Environment) {
+		if value == nil {
+			names = append(names, name)
+		}
+	}
+	return names
+}

@@ -59,5 +59,5 @@ func failoverRemarks(was *servicestate.Service, req *api.PutServiceRequest) []st
 	if names := req.Source.GetServices(); was.Mod != 0 || len(names) == 0 || names[0] != was.Name {
 		return nil
 	}
-	return []string{"a container that moves to another node, as in a failover or when its node reboots, starts from its image; only files in volumes and mounts follow it"}
+	return []string{"a container that moves to another node, as in a failover or when its node reboots, starts from its image, whatever its restart policy; only files in volumes and mounts follow it"}
 }

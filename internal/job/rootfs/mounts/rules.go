@@ -91,7 +91,7 @@ func ForService(service string, list, previous []jobstate.Mount, declared []stri
 	all := slices.Clone(list)
 	for _, dir := range declared {
 		dir = path.Join("/", dir)
-		used := slices.Contains(Volumes(previous), anonymous(service, dir))
+		used := slices.Contains(Volumes(previous), Anonymous(service, dir))
 		covers := func(m jobstate.Mount) bool { return !used && Writes(m) && Within(dir, m.Target) }
 		if !slices.ContainsFunc(list, covers) && !transient(dir) && !slices.ContainsFunc(all, func(m jobstate.Mount) bool { return m.Target == dir }) {
 			all = append(all, jobstate.Mount{Kind: jobstate.VolumeMount, Target: dir})
@@ -99,7 +99,7 @@ func ForService(service string, list, previous []jobstate.Mount, declared []stri
 	}
 	for i, m := range all {
 		if m.Kind == jobstate.VolumeMount && m.Source == "" {
-			all[i].Source = anonymous(service, m.Target)
+			all[i].Source = Anonymous(service, m.Target)
 		}
 	}
 	return all
@@ -111,8 +111,8 @@ func transient(dir string) bool {
 		func(top string) bool { return Within(dir, top) })
 }
 
-// anonymous returns a name that differs for each service and target.
-func anonymous(service, target string) string {
+// Anonymous returns the name of a volume that the user has not named. It differs for each service and target.
+func Anonymous(service, target string) string {
 	name := service + strings.ReplaceAll(target, "/", "_")
 	if CheckName(name) != nil || strings.Contains(service+target, "_") {
 		return fmt.Sprintf("%s..%.8x", service, sha256.Sum256([]byte(target)))

@@ -77,7 +77,7 @@ services:
       resources: {limits: {cpus: "2", memory: 2g, pids: 9}, reservations: {cpus: "1", memory: 1g}}
   tool:
     build: {context: src, dockerfile: docker/Tool, args: [TOKEN, A=1], target: final, labels: {a: b}, network: none, no_cache: true, pull: true}
-  toy: {image: toy, pull_policy: always, build: {dockerfile_inline: FROM scratch}}
+  toy: {image: toy, volumes_from: ["tool:ro"], pull_policy: always, build: {dockerfile_inline: FROM scratch}}
   debug: {image: tools, profiles: [debug]}
 networks:
   back: {name: backbone, internal: true, ipam: {config: [{subnet: 172.20.0.0/24}]}}
