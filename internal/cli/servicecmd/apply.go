@@ -62,7 +62,8 @@ file's directory by default.` + exitCodes,
 	f.BoolVar(&input.AllowUnset, "allow-unset", false, "Compose: take an undefined variable as empty, instead of refusing it")
 	f.BoolVar(&o.RemoveOrphans, "remove-orphans", false, "Compose: remove the application's services that the files no longer have")
 	f.StringArrayVar(&data.Replace, "replace-data", nil, "Compose: start from your files in the relative `PATH`, and set the application's copy aside; repeatable")
-	f.BoolVar(&data.Keep, "keep-data", false, "Compose: continue with the application's copies of relative paths that you have deleted or restored")
+	f.StringArrayVar(&data.Merge, "merge-data", nil, "Compose: copy your new and changed files in the relative `PATH`, although the application has written there; repeatable")
+	f.BoolVar(&data.Keep, "keep-data", false, "Compose: continue with the application's copies of the relative paths that need a decision, without your changes")
 	f.BoolVar(&o.Pull, "pull", false, "Compose: update the images and base images from their registries; if one fails, change nothing")
 	f.BoolVar(&o.Build, "build", false, "Compose: run every build, even if its files are unchanged or its image could be pulled")
 	f.BoolVar(&o.NoBuild, "no-build", false, "Compose: build nothing, and use the stored or pulled images")
@@ -93,7 +94,7 @@ file's directory by default.` + exitCodes,
 			}
 			return run(func(in *invocation, _ []string) error { return in.applyApp(a, o, data) })(cmd, args)
 		}
-		if len(args) > 1 || slices.ContainsFunc([]string{"name", "profile", "env-file", "allow-unset", "pull", "build", "no-build", "remove-orphans", "replace-data", "keep-data"}, f.Changed) {
+		if len(args) > 1 || slices.ContainsFunc([]string{"name", "profile", "env-file", "allow-unset", "pull", "build", "no-build", "remove-orphans", "replace-data", "merge-data", "keep-data"}, f.Changed) {
 			return errs.E(errs.Invalid, "", src.name, "a TOML file takes neither further files nor the flags for Compose")
 		}
 		items, err := parseItems(src.name, src.dir, bytes.NewReader(src.text))

@@ -7,6 +7,8 @@
 // Invariants:
 //   - A file that the application has changed is never replaced. If the user has changed it too, nothing is copied.
 //     Only a Choice replaces a whole path, and the earlier copy is then renamed, not deleted.
+//   - A copy in which the application has written gets nothing but text files, in places that it has left alone,
+//     unless a Choice merges that path.
 //   - Files are deleted only from paths that are mounted read-only.
 //
 // Failures: each file is replaced by a rename, and an interrupted copy continues at the next apply.
@@ -47,7 +49,7 @@ func Place(ctx context.Context, c *api.Client, p Project, specs []*api.ServiceSp
 	}
 	if p.Dir == "" || len(relative) == 0 {
 		assign(Volume(p.App), "", relative)
-		if _, err := p.replacedNames(nil); err != nil {
+		if err := p.checkNoPathChosen(); err != nil {
 			return nil, err
 		}
 	} else if remarks, err = p.place(ctx, c, lists, relative, dryRun); err != nil {
@@ -78,8 +80,7 @@ func (p Project) place(ctx context.Context, c *api.Client, lists [][]jobstate.Mo
 		return nil, err
 	}
 	if len(sources) == 0 {
-		_, err := p.replacedNames(nil)
-		return nil, err
+		return nil, p.checkNoPathChosen()
 	}
 	remarks, err := p.checkOrigin(volume)
 	if err != nil {

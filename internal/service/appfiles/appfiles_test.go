@@ -52,9 +52,13 @@ func TestApplyAgain(t *testing.T) {
 			dir, _ := resolve(t.TempDir())
 			t.Chdir(dir)
 			sh(t, "mkdir -p p/data p/site/old p/site/up; ln -s none p/site/l; echo 1 | tee shared p/.env p/conf p/data/db p/data/log p/site/old/f p/site/up/f")
+			var project Project
+			if name == "link" { // or else the new file is refused before the link is met
+				project = Project{Dir: dir + "/p", Choice: &Choice{Merge: []string{"site"}}}
+			}
 			apply := func(dryRun bool) ([]jobstate.Mount, []string, error) {
 				list, sources := assigned(t, dir+"/p", "./conf:/conf", "./data:/data", "./site:/site:ro", "./site/up:/up", "./new:/new", "../shared:/shared")
-				remarks, err := update(t.Context(), Project{}, dir+"/v", sources, dryRun)
+				remarks, err := update(t.Context(), project, dir+"/v", sources, dryRun)
 				return list, remarks, err
 			}
 			planned, _, _ := apply(true)

@@ -49,18 +49,28 @@ func update(ctx context.Context, project Project, dir string, sources map[string
 		return nil, err
 	}
 	if project.Choice != nil {
+		if p.merged, err = project.namesOf("--merge-data", project.Choice.Merge, sources); err != nil {
+			return nil, err
+		}
 		if err := p.planReplacements(project); err != nil {
 			return nil, err
 		}
+	}
+	if p.last = maps.Clone(p.copied); project.Choice != nil {
 		if err := p.checkResets(ctx, project); err != nil {
 			return nil, err
 		}
 	}
-	record := maps.Clone(p.copied)
 	for _, top := range slices.Sorted(maps.Keys(sources)) {
+		planned := len(p.steps)
 		if err := p.add(ctx, top); err != nil {
 			return nil, err
 		}
+		steps, err := p.checkMerge(ctx, project, top, p.steps[planned:])
+		if err != nil {
+			return nil, err
+		}
+		p.steps = append(p.steps[:planned], steps...)
 	}
 	p.remarks = append(p.remarks, "relative paths are kept in "+dir+": your edits are copied there, but what the application writes is not copied back")
 	if dryRun {
@@ -77,7 +87,7 @@ func update(ctx context.Context, project Project, dir string, sources map[string
 	}
 	defer top.Close()
 	p.top = beneath.File{Handle: beneath.Handle(top.Fd()), Path: dir}
-	if err := p.setAside(record); err != nil {
+	if err := p.setAside(); err != nil {
 		return nil, err
 	}
 	for _, s := range p.steps {

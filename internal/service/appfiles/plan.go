@@ -86,6 +86,7 @@ func describe(in files, path string, was state) (state, error) {
 type step struct {
 	name, local string
 	modeOnly    bool
+	conflict    error // why the step must not be carried out
 }
 
 // plan compares the local files, their copies, and the record of the last apply.
@@ -94,13 +95,15 @@ type plan struct {
 	volume  *os.Root     // for reading; nil if it does not exist yet
 	top     beneath.File // the same directory, for changes
 	sources map[string]*source
-	copied  map[string]state // by name in the volume
+	last    map[string]state // the record of the last apply, by name in the volume
+	copied  map[string]state // the next record
 	steps   []step
 	remarks []string
 
 	recordTime  time.Time // of the last apply, by the clock of the user's machine
 	replaced    []string  // the names whose copies are set aside
 	kept        []string  // the sources whose local files are recorded, but not copied
+	merged      []string  // the sources whose files may join the application's
 	asideSuffix string
 }
 
@@ -121,12 +124,15 @@ func (p *plan) exists(name string) bool {
 
 // recorded returns the sorted names that were copied for a source, and not for one within it.
 func (p *plan) recorded(top string) []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(p.copied)), func(name string) bool {
-		for name != "." && p.sources[name] == nil {
-			name = filepath.Dir(name)
-		}
-		return name != top
-	})
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(p.copied)), func(name string) bool { return p.sourceOf(name) != top })
+}
+
+// sourceOf returns the innermost source that contains a name.
+func (p *plan) sourceOf(name string) string {
+	for name != "." && p.sources[name] == nil {
+		name = filepath.Dir(name)
+	}
+	return name
 }
 
 // add plans one source, and sets the revision of its mounts.
@@ -183,18 +189,20 @@ func (p *plan) compare(name, local string, keep bool) error {
 	}
 	if now.Sum == was.Sum {
 		if now.Mode != was.Mode && p.exists(name) {
-			p.steps = append(p.steps, step{name, local, true})
+			p.steps = append(p.steps, step{name: name, local: local, modeOnly: true})
 		}
 		return nil
 	}
+	s := step{name: name, local: local}
 	switch there, err := p.describeCopy(name); {
+	case errors.Is(err, fs.ErrPermission):
+		s.conflict = fmt.Errorf("%s has changed, and you may not read the application's %s", local, filepath.Join(p.dir, name))
 	case err != nil, there.Sum == now.Sum:
 		return err
 	case there.Sum != missing && (there.Sum != was.Sum || there.Sum == directory || now.Sum == directory):
-		return errs.E(errs.Exists, "", "", "both %s and the application's %s have changed, so nothing was copied", local, filepath.Join(p.dir, name)).
-			WithRemedy("make them equal, or move the unwanted one away; for a whole path of a Compose file, see --replace-data in unum apply --help")
+		s.conflict = fmt.Errorf("both %s and the application's %s have changed", local, filepath.Join(p.dir, name))
 	}
-	p.steps = append(p.steps, step{name: name, local: local})
+	p.steps = append(p.steps, s)
 	return nil
 }
 

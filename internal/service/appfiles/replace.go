@@ -1,10 +1,9 @@
 package appfiles
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"io/fs"
 	"maps"
 	"os"
 	"path/filepath"
@@ -23,15 +22,32 @@ import (
 type Choice struct {
 	Time    time.Time // of the command; it names the copies that are set aside
 	Replace []string  // as in the Compose file; the local files take the place of their copies
-	Keep    bool      // the other copies stay, even if the user has deleted or restored the local files
+	Merge   []string  // likewise; the changed local files are copied, although the application has written there
+	Keep    bool      // the other copies stay as they are, where the local files would need a decision
 }
 
-// replacedNames returns the names in the volume of the paths to replace.
-func (p Project) replacedNames(sources map[string]*source) (names []string, _ error) {
+// checkNoPathChosen is for a project that copies nothing.
+func (p Project) checkNoPathChosen() error {
 	if p.Choice == nil {
-		return nil, nil
+		return nil
 	}
-	for _, path := range p.Choice.Replace {
+	_, replace := p.namesOf("--replace-data", p.Choice.Replace, nil)
+	_, merge := p.namesOf("--merge-data", p.Choice.Merge, nil)
+	return cmp.Or(replace, merge)
+}
+
+// relativePath returns a source as the user would write it.
+func (p Project) relativePath(s *source) string {
+	path, _ := filepath.Rel(p.Dir, s.local)
+	if path != "." && !strings.HasPrefix(path, "../") {
+		return "./" + path
+	}
+	return path
+}
+
+// namesOf returns the names in the volume of the paths that a flag has given.
+func (p Project) namesOf(flag string, paths []string, sources map[string]*source) (names []string, _ error) {
+	for _, path := range paths {
 		local := path
 		if !filepath.IsAbs(path) {
 			local = filepath.Join(p.Dir, path)
@@ -46,11 +62,8 @@ func (p Project) replacedNames(sources map[string]*source) (names []string, _ er
 			}
 		}
 		if len(names) == found {
-			return nil, errs.E(errs.Invalid, "", "--replace-data", "%q is not a relative path of the application that is copied into /unum", path)
+			return nil, errs.E(errs.Invalid, "", flag, "%q is not a relative path of the application that is copied into /unum", path)
 		}
-	}
-	if len(names) > 0 && !p.Idle {
-		return nil, errs.E(errs.Busy, "", "", "the data of application %s cannot be replaced while it runs", p.App).WithRemedy("unum app stop %s", p.App)
 	}
 	slices.Sort(names)
 	return slices.Compact(names), nil
@@ -63,9 +76,11 @@ func (p *plan) replaces(name string) bool {
 
 // planReplacements precedes the comparison of the files.
 func (p *plan) planReplacements(project Project) error {
-	names, err := project.replacedNames(p.sources)
+	names, err := project.namesOf("--replace-data", project.Choice.Replace, p.sources)
 	if err != nil {
 		return err
+	} else if len(names) > 0 && !project.Idle {
+		return errs.E(errs.Busy, "", "", "the data of application %s cannot be replaced while it runs", project.App).WithRemedy("unum app stop %s", project.App)
 	}
 	p.asideSuffix = asideSuffix(project.Choice.Time)
 	for _, name := range names {
@@ -99,11 +114,11 @@ func (p *plan) setVolumeAside() (err error) {
 
 // setAside renames the copies that are replaced. It first removes their lines from the record of the last apply, or else
 // an interrupted copy would pass for a complete one.
-func (p *plan) setAside(record map[string]state) error {
+func (p *plan) setAside() error {
 	if len(p.replaced) == 0 || slices.Contains(p.replaced, ".") {
 		return nil
 	}
-	if err := p.writeRecord(record, p.recordTime); err != nil {
+	if err := p.writeRecord(p.last, p.recordTime); err != nil {
 		return err
 	}
 	for _, name := range p.replaced {
@@ -151,17 +166,13 @@ func (p *plan) checkResets(ctx context.Context, project Project) error {
 		if reset == "" && !project.Idle {
 			continue
 		}
-		differs, err := p.diverged(ctx, top)
+		written, err := p.findWrite(ctx, top, top)
 		if err != nil {
 			return err
 		}
-		path, _ := filepath.Rel(project.Dir, s.local)
-		if path != "." && !strings.HasPrefix(path, "../") {
-			path = "./" + path
-		}
-		flag, there := "--replace-data "+path, filepath.Join(p.dir, top)
+		flag, there := "--replace-data "+project.relativePath(s), filepath.Join(p.dir, top)
 		switch {
-		case !differs && (reset != deleted || len(p.recorded(top)) == 1 && p.copied[top].Sum == directory): // the two are equal
+		case written == "" && (reset != deleted || len(p.recorded(top)) == 1 && p.copied[top].Sum == directory): // the two are equal
 			continue
 		case !project.Idle:
 			p.remarks = append(p.remarks, fmt.Sprintf("%s was %s, but the application continues with %s; to replace that, run unum app stop %s and apply with %s",
@@ -214,7 +225,7 @@ func (p *plan) findReset(top string) string {
 		if was.Sum == directory && name == top && st.Mask&unix.STATX_BTIME != 0 && newer(st.Btime) {
 			return restored
 		}
-		if was.Sum != directory && newer(st.Ctime) && p.changed(name) {
+		if was.Sum != directory && newer(st.Ctime) && p.differs(name, was) {
 			if now, err := describe(machine{}, path, was); err == nil && now.Sum == was.Sum && now.Mode == was.Mode { // or else it is an edit
 				return restored
 			}
@@ -224,34 +235,4 @@ func (p *plan) findReset(top string) string {
 		return deleted
 	}
 	return ""
-}
-
-// changed reports whether the copy of a name differs from the record. One that the user may not read counts as changed.
-func (p *plan) changed(name string) bool {
-	was := p.copied[name]
-	if info, err := p.volume.Lstat(name); err != nil || info.Mode().IsRegular() && info.Size() != was.Size {
-		return true
-	}
-	there, err := describe(p.volume, name, was)
-	return err != nil || there.Sum != was.Sum
-}
-
-// diverged reports whether the application has added, changed or deleted anything in the copy of a source.
-func (p *plan) diverged(ctx context.Context, top string) (found bool, _ error) {
-	err := fs.WalkDir(p.volume.FS(), top, func(name string, e fs.DirEntry, err error) error {
-		switch {
-		case ctx.Err() != nil:
-			return ctx.Err()
-		case err != nil && !errors.Is(err, fs.ErrNotExist):
-		case err != nil, name == top && e.IsDir(), name == recordName, name == originName:
-			return nil
-		case name != top && p.sources[name] != nil && e.IsDir():
-			return fs.SkipDir
-		case name != top && p.sources[name] != nil, !p.changed(name):
-			return nil
-		}
-		found = true
-		return fs.SkipAll
-	})
-	return found || slices.ContainsFunc(p.recorded(top), func(name string) bool { return !p.exists(name) }), err
 }

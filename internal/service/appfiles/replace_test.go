@@ -32,7 +32,7 @@ func TestResetData(t *testing.T) {
 		"untouched":           {says: continues, then: kept},
 		"untouched, running":  {running: true, then: kept},
 		"equal":               {change: "rm -r v/data; cp -a b v/data;" + restore},
-		"edited":              {change: "echo 2 > p/data/conf; echo 2 > p/data/new", says: continues, then: kept + "; grep 2 v/data/conf"},
+		"edited":              {change: "echo 2 > p/data/conf", says: continues, then: kept + "; grep 2 v/data/conf"},
 		"restored":            {change: restore, says: refused, then: kept},
 		"restored in place":   {change: "cp -p b/db p/data/db", says: refused, then: kept},
 		"deleted":             {change: "rm -r p/data", says: refused, then: kept},
