@@ -52,10 +52,11 @@ func (sv *Server) createOneOff(ctx context.Context, name string, start *api.Exec
 		if err != nil {
 			return err
 		}
-		if err := checkOneOff(of, l, repeatsCommand(argv, l.Program.Argv, arguments), others); err != nil {
+		duplicate := repeatsCommand(argv, l.Program.Argv, arguments)
+		if err := checkOneOff(of, l, duplicate, others); err != nil {
 			return err
 		}
-		s, err := sv.deriveOneOff(of, name, l, start)
+		s, err := sv.deriveOneOff(of, name, l, duplicate, start)
 		if err != nil {
 			return err
 		}
@@ -130,16 +131,11 @@ func checkOneOff(of *servicestate.Service, l *proto.Launch, duplicate bool, othe
 	switch {
 	case !duplicate, of.Wanted > 1:
 		return nil
-	case mayRun(of):
+	case of.MayRun():
 		return errs.E(errs.Busy, "", "", "service %s already runs this command, and a second copy could damage the files in its volumes", of.Name).
 			WithRemedy("give another command, or stop the application first")
 	}
 	return others.checkNoDuplicate(of)
-}
-
-// mayRun reports whether a service has a replica, or is going to start one.
-func mayRun(s *servicestate.Service) bool {
-	return len(s.Replicas) > 0 || s.Needed() > 0 && !s.Removing
 }
 
 // startsSoleWriter reports whether a change starts the only replica of a service with writable mounts.
@@ -151,7 +147,7 @@ func startsSoleWriter(was, s *servicestate.Service) bool {
 // checkNoDuplicate fails if a one-off container runs the command of one of a service's versions.
 func (others siblings) checkNoDuplicate(s *servicestate.Service) error {
 	for _, o := range others.staying {
-		if o.OneOff != s.Name || !mayRun(o) {
+		if o.OneOff != s.Name || !o.MayRun() {
 			continue
 		}
 		command := o.Current.Spec.Command
@@ -171,11 +167,15 @@ func errOneOff(s *servicestate.Service) error {
 
 // deriveOneOff returns a temporary service that runs l once, with the settings of another. It is in that service's networks,
 // but under its own name and address, and is no member of the application. It has neither ports nor a health check.
-func (sv *Server) deriveOneOff(of *servicestate.Service, name string, l *proto.Launch, start *api.ExecStart) (*servicestate.Service, error) {
+// duplicate is as for checkOneOff.
+func (sv *Server) deriveOneOff(of *servicestate.Service, name string, l *proto.Launch, duplicate bool, start *api.ExecStart) (*servicestate.Service, error) {
 	s, was := &servicestate.Service{Name: name, Owner: of.Owner, OneOff: of.Name, Wanted: 1, SeesClients: true}, &of.Current
 	v := servicestate.Version{Spec: was.Spec, Network: was.Network, HostNetwork: was.HostNetwork, Grace: was.Grace, HealthTimeout: was.HealthTimeout,
 		Restart: servicestate.RestartPolicy{When: servicestate.Never}}
 	v.Spec.Command, v.Spec.Entrypoint, v.Spec.Env = l.Program.Argv, nil, nil // they are only shown
+	if duplicate && was.Writer != "" && of.Wanted <= 1 {                     // another start may have passed its check at the same moment
+		v.Holds = []string{servicestate.DataHold(of.Name)}
+	}
 	v.App.NetworkOf = was.App.NetworkOf
 	for _, n := range was.App.Networks {
 		v.App.Networks = append(v.App.Networks, servicestate.Attachment{Name: n.Name, Aliases: []string{name}, Internal: n.Internal})

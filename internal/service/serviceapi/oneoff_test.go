@@ -2,6 +2,7 @@ package serviceapi
 
 import (
 	"bytes"
+	"slices"
 	"strings"
 	"testing"
 
@@ -73,6 +74,35 @@ func TestNoSecondDatabaseStarts(t *testing.T) {
 		}
 		if oneOff.Current.Run.Finished = 1; others.checkNoDuplicate(started) != nil {
 			t.Errorf("%q has ended, but prevents a start", command)
+		}
+	}
+}
+
+// Both commands have passed their checks while the service was stopped. The cluster state refuses a hold that another object has.
+func TestSimultaneousStartsExcludeEachOther(t *testing.T) {
+	stopped := &servicestate.Service{Name: "db", Resume: new(uint32(1)), Current: servicestate.Version{Number: 1, Writer: "image"}}
+	oneOff := func(duplicate bool) *servicestate.Service {
+		l := &proto.Launch{Driver: container.Driver, Options: wire.MustMarshal(container.Launch{Name: "db"})}
+		s, err := new(Server).deriveOneOff(stopped, oneOffName("db"), l, duplicate, &api.ExecStart{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return s
+	}
+	replicas := []servicestate.Replica{{Job: 1, Version: 1}}
+	started, stopping, several, severalStopping := stopped.Clone(), stopped.Clone(), stopped.Clone(), stopped.Clone()
+	started.Wanted, stopping.Replicas, several.Wanted = 1, replicas, 2
+	severalStopping.Replicas, severalStopping.Resume = replicas, new(uint32(2))
+	held := oneOff(true).Object().Holds
+	for name, c := range map[string]struct {
+		other    *servicestate.Service
+		excluded bool
+	}{
+		"started": {started, true}, "stopping": {stopping, true}, "the same command": {oneOff(true), true},
+		"stopped": {stopped, false}, "several": {several, false}, "several, stopping": {severalStopping, false}, "another command": {oneOff(false), false},
+	} {
+		if holds := c.other.Object().Holds; slices.ContainsFunc(holds, func(h string) bool { return slices.Contains(held, h) }) != c.excluded {
+			t.Errorf("%s: it holds %q, and the one-off container %q", name, holds, held)
 		}
 	}
 }

@@ -32,9 +32,25 @@ func (s *Service) Object() state.Object {
 		}
 		holds = slices.Concat(holds, v.Holds, v.hostHolds())
 	}
+	if s.isSoleWriter() {
+		holds = append(holds, DataHold(s.Name))
+	}
 	slices.Sort(holds)
 	return state.Object{Kind: state.ServiceObject, Name: s.Name, Owner: s.Owner, Mod: s.Mod, Value: wire.MustMarshal(s), Holds: slices.Compact(holds)}
 }
+
+// DataHold names a service's writable mounts in state.Object.Holds. The service's only replica has it, or else a one-off
+// container with the same command, so the cluster state refuses the later of two simultaneous starts.
+func DataHold(service string) string { return fmt.Sprintf("the data of service %q", service) }
+
+// isSoleWriter reports whether the service has one replica with writable mounts, which runs or is going to.
+func (s *Service) isSoleWriter() bool {
+	single := s.Wanted == 1 || s.Wanted == 0 && s.Resume != nil && *s.Resume == 1 // a stopped replica takes time to end
+	return single && s.Current.Writer != "" && s.MayRun()
+}
+
+// MayRun reports whether the service has a replica, or is going to start one.
+func (s *Service) MayRun() bool { return len(s.Replicas) > 0 || s.Needed() > 0 && !s.Removing }
 
 // Get returns one service; class NotFound if there is none.
 func Get(v state.View, name string) (*Service, error) {
