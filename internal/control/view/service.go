@@ -85,7 +85,7 @@ func ToServiceJSON(p *api.Service) ServiceJSON {
 		PreviousVersion: p.PreviousVersion, Command: []string{}, Image: spec.Image, Dir: string(spec.Dir), User: spec.User, Env: map[string]string{},
 		Mounts: spec.Mounts, Volumes: p.Volumes,
 		Secrets: spec.Secrets, Labels: spec.Labels, CPUs: spec.Cpus, Memory: spec.Memory, Limit: spec.Limit, Ports: []string{}, Address: spec.Address,
-		HostNetwork: spec.HostNetwork, Health: spec.Health, HealthTimeout: spec.HealthTimeout.AsDuration().Seconds(), Grace: spec.Grace.AsDuration().Seconds(),
+		HostNetwork: spec.HostNetwork, Health: spec.Health, HealthTimeout: statedHealthTimeout(spec).Seconds(), Grace: spec.Grace.AsDuration().Seconds(),
 		Replicas: []ServiceReplicaJSON{}, Waiting: p.Waiting, Problems: p.Problems, Hosts: spec.Hosts}
 	for _, word := range spec.Command {
 		s.Command = append(s.Command, string(word))
@@ -105,4 +105,13 @@ func ToServiceJSON(p *api.Service) ServiceJSON {
 		s.Failure = &ServiceFailureJSON{f.Count, f.Version, f.Job, node(f.Node), f.Why, f.Time.AsTime(), f.RolledBack, string(f.Output)}
 	}
 	return s
+}
+
+// statedHealthTimeout repeats servicestate.StatedHealthTimeout, which is in a higher layer.
+func statedHealthTimeout(spec *api.ServiceSpec) time.Duration {
+	recorded := spec.HealthTimeout.AsDuration()
+	if spec.App != nil && recorded == 10*time.Minute+time.Second {
+		return 10 * time.Minute
+	}
+	return recorded
 }

@@ -119,9 +119,17 @@ func settings(v *servicestate.Version) [][2]string {
 	return [][2]string{{"image", quote(s.Image)}, {"command", quote(s.Command)}, {"dir", quote(s.Dir)}, {"user", quote(s.User)},
 		{"ports", fmt.Sprint(ports)}, {"hosts", fmt.Sprint(hostTexts(v))}, {"address", quote(v.Address)}, {"host-network", fmt.Sprint(v.HostNetwork)},
 		{"network", networkText(&v.Network)},
-		{"health", quote(v.Health)}, {"health-timeout", v.HealthTimeout.String()}, {"grace", v.Grace.String()}, {"patience", cmp.Or(s.Patience.String(), patience.Unset)},
+		{"health", quote(v.Health)}, {"health-timeout", healthTimeoutText(v)}, {"grace", v.Grace.String()}, {"patience", cmp.Or(s.Patience.String(), patience.Unset)},
 		{"cpus", fmt.Sprint(s.CPUs)}, {"mem", units.Size(s.Memory).String()}, {"limit", fmt.Sprint(s.Limit)},
 		{"mounts", quote(s.Mounts)}, {"labels", quote(s.Labels)}, {"secrets", quote(s.Secrets)}}
+}
+
+// healthTimeoutText tells a stated timeout from the default of the same length, which replaces no container.
+func healthTimeoutText(v *servicestate.Version) string {
+	if stated := servicestate.StatedHealthTimeout(v.App.Name, v.HealthTimeout); stated != v.HealthTimeout {
+		return stated.String() + ", then replace"
+	}
+	return v.HealthTimeout.String()
 }
 
 // differences describes how v differs from was, which is zero for a new service. It shows no variable's value.

@@ -11,3 +11,12 @@ const AppHealthTimeout = 10 * time.Minute
 func (v *Version) KeepsUnhealthy() bool {
 	return v.App.Name != "" && v.HealthTimeout == AppHealthTimeout
 }
+
+// StatedHealthTimeout returns the health timeout that the user wrote. A Compose file that states AppHealthTimeout gets a
+// second more, for KeepsUnhealthy to tell it from the default. app is the service's application, or "".
+func StatedHealthTimeout(app string, recorded time.Duration) time.Duration {
+	if app != "" && recorded == AppHealthTimeout+time.Second {
+		return AppHealthTimeout
+	}
+	return recorded
+}
