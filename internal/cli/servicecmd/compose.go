@@ -109,7 +109,8 @@ func (in *invocation) awaitStep(step app.Step, toEnd bool, failed []string) (ok 
 			return doomed && s.Healthy == 0 || in.awaitsUnhealthy(s, nil) // otherwise it is about to be rolled back
 		}
 		failures := s.Failure.GetCount() - change.Failures
-		return atRest(s) || failures > rollout.ToleratedCrashes || failures > 0 && time.Since(began) > s.Spec.HealthTimeout.AsDuration()
+		excused := s.State == "updating" // the controller does not count exits while a dependency starts
+		return atRest(s) || failures > rollout.ToleratedCrashes && !excused || failures > 0 && time.Since(began) > s.Spec.HealthTimeout.AsDuration()
 	})
 	if err != nil {
 		return false, err

@@ -108,6 +108,7 @@ type Planner struct {
 	notBefore  time.Duration // when the successor of a replica that a move has excused may start
 	move       move
 	order      order
+	startup    startup
 }
 
 // timer measures how long a value has stayed the same.
@@ -187,6 +188,7 @@ func (p *Planner) judge(s step) (stable bool, excused []Excuse) {
 		_, known := s.in.Replicas[job]
 		return !known
 	})
+	dependencyStarts := p.noteStartups(s)
 	stable = true
 	for i := range s.Replicas {
 		r := &s.Replicas[i]
@@ -213,6 +215,9 @@ func (p *Planner) judge(s step) (stable bool, excused []Excuse) {
 		} else if peer := p.findMove(s, r); peer != "" {
 			excused, p.notBefore = append(excused, s.excuse(r, o, "during a failover or move of "+peer)), s.in.Now+movePause
 		} else if !undecided {
+			if dependencyStarts && s.toleratesExit(r) {
+				s.Crashes = min(s.Crashes, startupCrashes)
+			}
 			s.judgeReplica(r, o, lasted)
 		}
 	}
@@ -227,7 +232,8 @@ func (p *Planner) judge(s step) (stable bool, excused []Excuse) {
 }
 
 func (s step) judgeReplica(r *servicestate.Replica, o Observation, lasted time.Duration) {
-	limit := cmp.Or(s.VersionOf(r), &s.Current).HealthTimeout
+	v := cmp.Or(s.VersionOf(r), &s.Current)
+	limit := servicestate.StatedHealthTimeout(v.App.Name, v.HealthTimeout)
 	r.Replace = r.Replace || o.Move
 	s.noteHealth(r, lasted, limit)
 	switch {
