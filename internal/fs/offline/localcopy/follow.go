@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 	"syscall"
+	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -31,6 +32,7 @@ type Follower struct {
 type following struct {
 	*Follower
 	op     meta.Op
+	began  time.Time
 	dirs   []*node
 	nodes  []*node // those whose ctime the operation changes
 	tenure uint64  // of the write lease on nodes[0], if the operation changes a file
@@ -42,7 +44,7 @@ type following struct {
 // Follow calls do, which makes the change op in the volume and returns what it has created, and repeats the change in a
 // connected Copy. If the connection fails before the change is durable, the Copy then has it.
 func (fl *Follower) Follow(ctx context.Context, op meta.Op, writeBack bool, do func() (meta.Attr, error)) error {
-	f := &following{Follower: fl, op: op, writeBack: writeBack}
+	f := &following{Follower: fl, op: op, began: fl.editor.now(), writeBack: writeBack}
 	defer f.end()
 	if err := f.begin(ctx); err != nil {
 		return err

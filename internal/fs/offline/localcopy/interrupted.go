@@ -11,13 +11,17 @@ type creation struct {
 	Kind   uint32 `cbor:"1,keyasint"`
 	Uid    uint32 `cbor:"2,keyasint,omitempty"`
 	Target string `cbor:"3,keyasint,omitempty"`
+	// From and Until enclose the attempt, in nanoseconds of this machine's clock, which gives the inode its birth time.
+	From  int64 `cbor:"4,keyasint"`
+	Until int64 `cbor:"5,keyasint"`
 }
 
-// matches reports whether an inode is what the creation makes, and has not changed since. The same user may have made it
-// on another node instead, but then it holds nothing that could be lost.
+// matches reports whether an inode is what the creation makes, and has not changed since. The birth time tells it from an
+// empty file that the same user has made later on another node.
 func (c *creation) matches(v *version) bool {
 	a := &v.Attr
-	return v.kind() == c.Kind && a.Uid == c.Uid && v.Target == c.Target && a.Size == uint64(len(c.Target)) && a.Ctime == a.Btime && a.Volume == 0
+	return v.kind() == c.Kind && a.Uid == c.Uid && v.Target == c.Target && a.Size == uint64(len(c.Target)) && a.Volume == 0 &&
+		a.Ctime == a.Btime && c.From <= a.Btime && a.Btime <= c.Until
 }
 
 // interrupted records what the operation may have done in the volume, if a disconnection has hidden its outcome. The
@@ -32,7 +36,8 @@ func (f *following) interrupted() {
 	case meta.OpCreate:
 		if f.op.Flags&meta.CreateTmpfile == 0 && f.tree.at(links[0]) == nil {
 			f.pending.addTried(links[0], nil)
-			f.pending.changeAt(links[0]).Creation = &creation{Kind: f.op.Mode & syscall.S_IFMT, Uid: f.op.Uid, Target: f.op.Target}
+			f.pending.changeAt(links[0]).Creation = &creation{Kind: f.op.Mode & syscall.S_IFMT, Uid: f.op.Uid, Target: f.op.Target,
+				From: f.began.UnixNano(), Until: f.editor.now().UnixNano()}
 		}
 	case meta.OpUnlink, meta.OpRmdir:
 		f.pending.addTried(links[0], nil)

@@ -56,6 +56,7 @@ func TestInterruptedChange(t *testing.T) {
 		{"", "mkdir d", "write d/f 1", "", "a=0 d/ d/f=1", 0},
 		{"", "mkdir d", "write d/f 1; rename d e", "", "a=0 e/ e/f=1", 0},
 		{"", "mkdir d", "remove d", "", "a=0", 0},
+		{"", "mkdir d", "remove d", "remove d; mkdir d", "a=0 d/", 0},
 		{"", "symlink s a", "remove s", "", "a=0", 0},
 	} {
 		for _, i := range []interrupted{{arrives: true}, {arrives: true, reply: errs.Timeout.Err()}, {reply: errs.Timeout.Err()}} {
