@@ -62,10 +62,17 @@ func (s *soak) readJournal() {
 // reconnectSlack is how much longer than its disturbance a node may seem silent.
 const reconnectSlack = 3 * time.Second
 
-// judgeSoak turns restarts into "takeover" or "needless", and interruptions into their excuses or errors. It relies
-// only on what the programs saw and the lab did, not on the cluster's own account.
+// A job bounces if it moves more than bounceMoves times within bounceTime.
+const (
+	bounceMoves = 2
+	bounceTime  = time.Minute
+)
+
+// judgeSoak turns restarts into "takeover" or "needless", interruptions into their excuses or errors, and a bouncing
+// job's moves into errors. It relies only on what the programs saw and the lab did, not on the cluster's own account.
 func judgeSoak(notes []soakNote, strikes []soakStrike) (judged []soakNote) {
 	starts, holders := map[[2]string]soakNote{}, map[string]string{}
+	migrations := map[[2]string][]soakNote{}
 	for _, n := range notes {
 		key := [2]string{n.workload, n.unit}
 		last, known := starts[key]
@@ -77,11 +84,22 @@ func judgeSoak(notes []soakNote, strikes []soakStrike) (judged []soakNote) {
 					n.kind = "takeover"
 				}
 			}
+		case n.kind == "failed":
+			n.kind = "error"
+			if slices.ContainsFunc(strikes, func(k soakStrike) bool { return k.evicts(migrations[key], n, judged) }) {
+				n.kind = "takeover"
+			}
 		case known && n.life != last.life:
 			n.kind, n.text = "wrong", n.unit+" still ran after its replacement had started"
+		case n.kind == "migrated":
+			before := migrations[key]
+			migrations[key] = append(before, n)
+			if i := len(before) - bounceMoves; i >= 0 && n.at.Sub(before[i].at) < bounceTime {
+				n.kind, n.text = "error", fmt.Sprintf("%s bounces: it has moved %d times since %s", n.unit, bounceMoves+1, before[i].at.Format(time.TimeOnly))
+			}
 		case n.kind == "gained":
 			if old := holders[n.workload]; old != "" && old != n.node {
-				n.kind, n.text = "moved", "its address came from "+old
+				n.kind, n.text = "moved", addressCameFrom+old
 			}
 			holders[n.workload] = n.node
 		}
@@ -94,6 +112,8 @@ func judgeSoak(notes []soakNote, strikes []soakStrike) (judged []soakNote) {
 	}
 	return judged
 }
+
+const addressCameFrom = "its address came from "
 
 // The reasons for which a client may be interrupted. docs/internals/soak.md defines them.
 const (
@@ -131,11 +151,11 @@ func excuse(n soakNote, judged []soakNote, strikes []soakStrike) string {
 	switch {
 	case during["takeover"] || during["moved"]:
 		return byTakeover
-	case k.name == "restart" && (k.node == holder || slices.Contains(slices.Collect(maps.Values(hosts)), k.node)):
+	case (k.name == "restart" || k.name == upgradeStrike) && (k.node == holder || slices.Contains(slices.Collect(maps.Values(hosts)), k.node)):
 		return daemonStopped
 	case during["lost"] && unanswered.MatchString(n.text):
 		return noAddress
-	case during["lost"] && (n.workload == "nfs" || n.workload == "s3"):
+	case during["lost"] && isGateway(n.workload):
 		return gatewayFenced
 	}
 	return "error"
@@ -145,10 +165,28 @@ func (k soakStrike) covers(at time.Time) bool { return !at.Before(k.from) && !at
 
 // justifies reports whether the strike silenced a unit's node for long enough, and another node took the unit over.
 func (k soakStrike) justifies(old, next soakNote) bool {
-	w := soakWorkloads[slices.IndexFunc(soakWorkloads, func(w soakWorkload) bool { return w.name == old.workload })]
-	return w.replaceAfter != nil && k.reach == silencesNode && k.node == old.node && next.node != old.node && k.covers(next.at) &&
-		min(k.to.Sub(k.from), next.at.Sub(k.from))+reconnectSlack >= w.replaceAfter(k.from.Sub(old.at))
+	w := soakWorkloads[slices.IndexFunc(soakWorkloads, named(old.workload))]
+	if w.replaceAfter == nil || k.reach != silencesNode || k.node != old.node || next.node == old.node || !k.covers(next.at) {
+		return false
+	}
+	silence := min(k.to.Sub(k.from), next.at.Sub(k.from))
+	if k.name == upgradeStrike {
+		return w.service && silence >= releaseFailover
+	}
+	return silence+reconnectSlack >= w.replaceAfter(k.from.Sub(old.at))
 }
+
+// evicts reports whether the strike may have killed a job that had migrated. A returning node does so if a gateway
+// there has lost changes to its successor (docs/reference/cluster.md, "When a neighbour is restarted too").
+func (k soakStrike) evicts(migrations []soakNote, failure soakNote, judged []soakNote) bool {
+	return len(migrations) > 0 && k.reach == silencesNode && k.node == migrations[len(migrations)-1].node &&
+		failure.at.After(k.from) && failure.at.Before(k.to.Add(time.Minute)) && // other jobs may have ended the recovery
+		slices.ContainsFunc(judged, func(n soakNote) bool {
+			return isGateway(n.workload) && n.kind == "moved" && n.text == addressCameFrom+k.node && k.covers(n.at)
+		})
+}
+
+func isGateway(workload string) bool { return workload == "nfs" || workload == "s3" }
 
 func TestSoakJudge(t *testing.T) {
 	testenv.Declare(t, testenv.Quick, testenv.Cluster)
@@ -157,6 +195,8 @@ func TestSoakJudge(t *testing.T) {
 		{"switch", "all", silencesAll, time.Unix(200, 0), time.Unix(260, 0), time.Unix(270, 0)},
 		{"cpu", "n1", slowsDown, time.Unix(300, 0), time.Unix(330, 0), time.Unix(340, 0)},
 		{"restart", "n1", silencesNode, time.Unix(400, 0), time.Unix(403, 0), time.Unix(410, 0)},
+		{upgradeStrike, "n1", silencesNode, time.Unix(500, 0), time.Unix(506, 0), time.Unix(510, 0)},
+		{upgradeStrike, "n2", silencesNode, time.Unix(520, 0), time.Unix(523, 0), time.Unix(530, 0)},
 	}
 	for journal, want := range map[string]string{
 		"1 postgres n1 u a start,106 postgres n2 u b start":                   "takeover",
@@ -183,6 +223,23 @@ func TestSoakJudge(t *testing.T) {
 		"110 build n1 - - error":                                              "error",
 
 		"1 compose n1 u a start,2 compose n2 v b start,401 compose n5 - - interrupted": daemonStopped,
+
+		"1 postgres n1 u a start,505 postgres n2 u b start": "takeover",
+		"1 postgres n2 u a start,525 postgres n1 u b start": "needless",
+		"499 array n1 u a start,506 array n2 u b start":     "needless",
+		"1 s3 n1 - - gained,501 s3 n5 - - interrupted":      daemonStopped,
+		"1 s3 n3 - - gained,501 s3 n5 - - interrupted":      "error",
+
+		"1 movable n2 u a migrated,9 movable n3 u a migrated,60 movable n1 u a migrated": "error",
+		"1 movable n2 u a migrated,9 movable n3 u a migrated,62 movable n1 u a migrated": "migrated",
+		"1 movable n2 u a migrated,9 movable n3 v b migrated,60 movable n1 u a migrated": "migrated",
+
+		"2 movable n1 u a migrated,3 s3 n1 - - gained,105 s3 n2 - - gained,132 movable n3 u - failed": "takeover",
+		"2 movable n1 u a migrated,3 s3 n1 - - gained,105 s3 n2 - - gained,195 movable n3 u - failed": "error",
+		"2 movable n2 u a migrated,3 s3 n1 - - gained,105 s3 n2 - - gained,132 movable n3 u - failed": "error",
+		"2 movable n1 u a start,3 s3 n1 - - gained,105 s3 n2 - - gained,132 movable n3 u - failed":    "error",
+		"2 movable n1 u a migrated,132 movable n3 u - failed":                                         "error",
+		"1 movable n1 u a start,129 movable n2 u b start":                                             "needless",
 	} {
 		var notes []soakNote
 		for line := range strings.SplitSeq(journal, ",") {
@@ -208,10 +265,10 @@ func (s *soak) report() {
 		}
 	}
 	table := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
-	fmt.Fprint(table, "\nWORKLOAD\tVERIFIED\tWRONG\tERRORS\tNEEDLESS RESTARTS\tTAKEOVERS\tADDRESS MOVES")
+	fmt.Fprint(table, "\nWORKLOAD\tVERIFIED\tWRONG\tERRORS\tNEEDLESS RESTARTS\tTAKEOVERS\tADDRESS MOVES\tMIGRATIONS")
 	for _, w := range append(slices.Clone(soakWorkloads), soakWorkload{name: "cluster"}) {
 		fmt.Fprint(table, "\n", w.name)
-		for _, kind := range []string{"progress", "wrong", "error", "needless", "takeover", "moved"} {
+		for _, kind := range []string{"progress", "wrong", "error", "needless", "takeover", "moved", "migrated"} {
 			fmt.Fprint(table, "\t", counts[[2]string{w.name, kind}])
 		}
 	}

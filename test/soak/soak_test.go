@@ -19,6 +19,8 @@ import (
 	"github.com/unum-os/unum/internal/base/patience"
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/control/view"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/job/migrate/criu"
 	"github.com/unum-os/unum/internal/job/rootfs/registry/registrytest"
 	"github.com/unum-os/unum/test/harness"
 )
@@ -36,26 +38,34 @@ type soakWorkload struct {
 	nodes []string // where it does
 	// replaceAfter returns how long a node must be silent before a unit of that age may restart elsewhere.
 	replaceAfter func(age time.Duration) time.Duration
+	service      bool // its units are replicas
+	afterUpgrade bool // the latest release cannot run it
 }
 
 var soakWorkloads = []soakWorkload{
-	{"postgres", "client", []string{soakOutside}, func(time.Duration) time.Duration { return 5 * time.Second }},
-	{"compose", "client", []string{soakOutside}, func(time.Duration) time.Duration { return 5 * time.Second }},
-	{"vm", "client", harness.ThreeNodes, func(time.Duration) time.Duration { return time.Minute }},
-	{"jobs", "", nil, asLongAsItRan},
-	{"array", "", nil, asLongAsItRan},
-	{"build", "run", []string{"n1"}, nil},
-	{"nfs", "client", []string{soakOutside}, nil},
-	{"s3", "client", []string{soakOutside}, nil},
-	{"laptop", "run", []string{soakLaptop}, nil},
-	{"pipe", "run", []string{soakLaptop}, nil},
-	{"snapshots", "run", []string{"n2"}, nil},
-	{"stripes", "run", []string{"n3"}, nil},
-	{"backup", "client", []string{"n2"}, nil},
+	{name: "postgres", loop: "client", nodes: []string{soakOutside}, replaceAfter: atAnyAge(5 * time.Second), service: true},
+	{name: "compose", loop: "client", nodes: []string{soakOutside}, replaceAfter: atAnyAge(5 * time.Second), service: true},
+	{name: "vm", loop: "client", nodes: harness.ThreeNodes, replaceAfter: atAnyAge(time.Minute)},
+	{name: "jobs", replaceAfter: asLongAsItRan},
+	{name: "array", replaceAfter: asLongAsItRan},
+	{name: "build", loop: "run", nodes: []string{"n1"}},
+	{name: "nfs", loop: "client", nodes: []string{soakOutside}},
+	{name: "s3", loop: "client", nodes: []string{soakOutside}},
+	{name: "laptop", loop: "client", nodes: []string{soakLaptop}},
+	{name: "pipe", loop: "run", nodes: []string{soakLaptop}},
+	{name: "snapshots", loop: "run", nodes: []string{"n2"}},
+	{name: "stripes", loop: "run", nodes: []string{"n3"}},
+	{name: "backup", loop: "client", nodes: []string{"n2"}},
+	{name: "spread", loop: "run", nodes: []string{"n3"}, afterUpgrade: true},
+	{name: "movable", loop: "run", nodes: []string{"n1", "n2"}, afterUpgrade: true},
 }
 
 // soakAddresses only observes.
-var soakAddresses = soakWorkload{"addresses", "client", harness.ThreeNodes, nil}
+var soakAddresses = soakWorkload{name: "addresses", loop: "client", nodes: harness.ThreeNodes}
+
+func atAnyAge(d time.Duration) func(time.Duration) time.Duration {
+	return func(time.Duration) time.Duration { return d }
+}
 
 func asLongAsItRan(age time.Duration) time.Duration {
 	return min(max(age, 5*time.Second), patience.Default)
@@ -66,6 +76,8 @@ type soak struct {
 	*harness.Cluster
 	dir     string // outside the cluster: the scripts and their journal
 	began   time.Time
+	started []soakWorkload
+	loops   sync.WaitGroup
 	notes   []soakNote
 	read    int64 // bytes of the journal that are in notes
 	strikes []soakStrike
@@ -73,7 +85,8 @@ type soak struct {
 	ended   sync.Map // names of the workloads that have exited or are stuck
 }
 
-// TestSoak runs a small site's workloads together, on default settings, while seeded disturbances strike.
+// TestSoak runs a small site's workloads together, on default settings, while the site is upgraded from the latest
+// release, and then while seeded disturbances strike.
 func TestSoak(t *testing.T) {
 	testenv.Declare(t, testenv.Torture, testenv.Cluster)
 	duration, err := time.ParseDuration(cmp.Or(os.Getenv("UNUM_SOAK_DURATION"), "5m"))
@@ -84,19 +97,21 @@ func TestSoak(t *testing.T) {
 	rng := rand.New(rand.NewPCG(testenv.Seed(t), 0))
 	s := upSoak(t, duration)
 	defer s.report()
-	var loops sync.WaitGroup
-	for _, w := range append(slices.Clone(soakWorkloads), soakAddresses) {
-		for _, node := range w.nodes {
-			loops.Go(func() { s.loop(w, node, duration+time.Hour) })
-		}
+	limit := duration + time.Hour
+	s.startLoops(soakAddresses, limit)
+	if kernel, err := fusefs.Probe(); err == nil && kernel.Resends {
+		s.start(limit, func(w soakWorkload) bool { return !w.afterUpgrade })
+	} else {
+		t.Logf("release 0.4 cannot hand its mount over on this kernel (%v), so all workloads start after the upgrade", err)
 	}
-	s.awaitProgress()
 	s.began = time.Now()
-	s.disturb(rng, faults, s.began.Add(duration))
+	s.upgrade(rng)
+	s.start(limit, func(w soakWorkload) bool { return !slices.ContainsFunc(s.started, named(w.name)) })
+	s.disturb(rng, faults, time.Now().Add(duration))
 
 	harness.OnMachine(t, `touch "$1/stop"`, s.dir)
 	stopped := make(chan struct{})
-	go func() { loops.Wait(); close(stopped) }()
+	go func() { s.loops.Wait(); close(stopped) }()
 	select {
 	case <-stopped:
 	case <-time.After(harness.HangLimit):
@@ -110,8 +125,11 @@ func upSoak(t *testing.T, duration time.Duration) *soak {
 	for _, program := range []string{"psql", "nfs-cp", "rclone", "cc", "make", "openssl", "curl", "python3", "busybox", "runc"} {
 		testenv.Program(t, program)
 	}
-	c, _ := harness.UpWithClient(t, 3)
+	testenv.CRIU(t, criu.Find)
+	c := harness.UpRelease(t, harness.Release(t, harness.LatestRelease), 3, "--clients", "1")
+	c.Must(soakLaptop, "echo "+strings.TrimSpace(c.Must("n1", "UNUM user add ana --uid 1000 >/dev/null && UNUM user invite ana"))+" | UNUM login --account 1000")
 	c.Lab("add", "--client", "--no-join")
+	c.Install(soakOutside, c.Bin) // the lab needs it to run commands there
 	dir, err := os.MkdirTemp(harness.SharedTmp, "unum-soak-")
 	if err != nil {
 		t.Fatal(err)
@@ -126,9 +144,6 @@ func upSoak(t *testing.T, duration time.Duration) *soak {
 	})
 	harness.OnMachine(t, `cp testdata/soak/* "$1"; echo "DURATION=$2 IMAGE=$4 SUBNET=${3%.*} TESTDATA='$PWD/../testdata'" > "$1/settings"
 		chmod -R a+rX "$1"; install -m 660 -g postgres /dev/null "$1/journal"`, dir, fmt.Sprint(int(duration.Seconds())), c.LabNodes()[0].Addr.String(), pullBusybox(c))
-	for _, w := range soakWorkloads {
-		c.Must("n1", fmt.Sprintf("%s/workload %s setup", dir, w.name))
-	}
 	return &soak{Cluster: c, dir: dir, began: time.Now(), samples: map[string][]daemonSample{}}
 }
 
@@ -139,6 +154,29 @@ func pullBusybox(c *harness.Cluster) string {
 	ref := reg.Push("busybox:1", reg.Image(runtime.GOARCH, v1.Config{}, files))
 	c.Must("n1", reg.Serve(c)+"UNUM image pull -q "+ref)
 	return ref
+}
+
+func named(name string) func(soakWorkload) bool {
+	return func(w soakWorkload) bool { return w.name == name }
+}
+
+// start sets the chosen workloads up, starts them, and waits for their first results.
+func (s *soak) start(limit time.Duration, choose func(soakWorkload) bool) {
+	chosen := slices.DeleteFunc(slices.Clone(soakWorkloads), func(w soakWorkload) bool { return !choose(w) })
+	for _, w := range chosen {
+		s.Must("n1", fmt.Sprintf("%s/workload %s setup", s.dir, w.name))
+	}
+	for _, w := range chosen {
+		s.startLoops(w, limit)
+	}
+	s.started = append(s.started, chosen...)
+	s.awaitProgress()
+}
+
+func (s *soak) startLoops(w soakWorkload, limit time.Duration) {
+	for _, node := range w.nodes {
+		s.loops.Go(func() { s.loop(w, node, limit) })
+	}
 }
 
 // call runs a function of a workload, and notes its failure.
@@ -156,10 +194,10 @@ func (s *soak) loop(w soakWorkload, node string, limit time.Duration) {
 	}
 }
 
-// awaitProgress waits until every workload has verified a new result, and returns the last to do so.
+// awaitProgress waits until every started workload has verified a new result, and returns the last to do so.
 func (s *soak) awaitProgress() (slowest string) {
 	s.readJournal()
-	from, waiting := len(s.notes), slices.Clone(soakWorkloads)
+	from, waiting := len(s.notes), slices.Clone(s.started)
 	for deadline := time.Now().Add(harness.HangLimit); len(waiting) > 0 && time.Now().Before(deadline); time.Sleep(250 * time.Millisecond) {
 		s.readJournal()
 		slowest = waiting[0].name
@@ -186,7 +224,7 @@ func (s *soak) verify(limit time.Duration) {
 		s.T.Fatal(err)
 	}
 	for _, j := range jobs {
-		if j.Ended != "" && (j.ExitCode == nil || *j.ExitCode != 0) {
+		if j.Ended != "" && (j.ExitCode == nil || *j.ExitCode != 0) && j.Name != "movable" { // movable.sh reports its own
 			why, _ := s.Sh("n1", fmt.Sprintf("UNUM why %d | head -3; UNUM logs %[1]d 2>&1 | tail -5", j.ID))
 			s.note("cluster", "error", j.Command+": "+why)
 		}

@@ -6,18 +6,21 @@ setup() {
   chown 1000 /unum/travel
 }
 
-run() {
+client() {
   local n=0
   try unum keep /unum/travel
   while running 2; do
-    ((++n))
-    for dir in . /unum/travel; do
-      { put $dir/new $n 30000 && try mv $dir/new $dir/$((n % 10)) && has $dir/$((n % 10)) $n 30000; } || continue 2
-    done
-    note progress
+    # A client's mount ends with its daemon. The upgrade therefore takes this lock, and each save begins at the root.
+    { flock 4 && save $((++n)) && note progress; } 4<"$SOAK/laptop.sh"
   done
-  echo $n >count
+  echo $n >/unum/laptop/count
   try unum offline sync
+}
+
+save() {
+  for dir in /unum/laptop /unum/travel; do
+    put $dir/new "$1" 30000 && try mv $dir/new $dir/$(($1 % 10)) && has $dir/$(($1 % 10)) "$1" 30000 || return
+  done
 }
 
 verify() {
