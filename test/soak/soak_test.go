@@ -52,7 +52,7 @@ var soakWorkloads = []soakWorkload{
 	{name: "nfs", loop: "client", nodes: []string{soakOutside}},
 	{name: "s3", loop: "client", nodes: []string{soakOutside}},
 	{name: "laptop", loop: "client", nodes: []string{soakLaptop}},
-	{name: "pipe", loop: "run", nodes: []string{soakLaptop}},
+	{name: "pipe", loop: "client", nodes: []string{soakLaptop}},
 	{name: "snapshots", loop: "run", nodes: []string{"n2"}},
 	{name: "stripes", loop: "run", nodes: []string{"n3"}},
 	{name: "backup", loop: "client", nodes: []string{"n2"}},

@@ -4,6 +4,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -29,19 +30,38 @@ func (s *soak) upgrade(rng *rand.Rand) {
 	s.strike(soakDisturbance{name: "finalize", reach: slowsDown, apply: finalize}, "n1", 0)
 }
 
-func upgradeNode(s *soak, node string, _ time.Duration) { s.Replace(node, s.Bin) }
+// upgradeNode has the daemon hand over before it ends, as unum upgrade roll does. A busy daemon of release 0.4 refuses
+// that and continues, whereas the bare signal of Cluster.Replace would make it unmount and kill its jobs.
+func upgradeNode(s *soak, node string, _ time.Duration) {
+	if len(s.started) == 0 { // the kernel does not let the release hand over
+		s.Replace(node, s.Bin)
+		return
+	}
+	s.Install(node, s.Bin)
+	harness.Until(s.T, node+" hands over", harness.HangLimit, func() bool {
+		out, code := s.Sh(node, "cd /; UNUM down --keep")
+		if code != 0 && !strings.Contains(out, "pending changes could not be flushed") {
+			s.T.Fatalf("%s: unum down --keep: %s", node, out)
+		}
+		return code == 0
+	})
+	s.Lab("start", node)
+	s.AwaitVersion(node, s.Bin)
+}
 
-// upgradeLaptop restarts the daemon between two saves of laptop.sh, because a client's mount ends with its daemon.
+// upgradeLaptop restarts the daemon while no workload there is in outside_upgrade (testdata/soak/workload).
 func upgradeLaptop(s *soak, node string, _ time.Duration) {
-	lock, err := os.Open(filepath.Join(s.dir, "laptop.sh"))
+	harness.OnMachine(s.T, `touch "$1/upgrading"`, s.dir)
+	lock, err := os.Open(filepath.Join(s.dir, "settings"))
 	if err != nil {
 		s.T.Fatal(err)
 	}
 	defer lock.Close()
-	harness.Until(s.T, "the laptop is between two saves", harness.HangLimit, func() bool {
+	harness.Until(s.T, "the laptop is idle", harness.HangLimit, func() bool {
 		return unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB) == nil
 	})
 	s.Replace(node, s.Bin)
+	harness.OnMachine(s.T, `rm "$1/upgrading"`, s.dir)
 }
 
 func finalize(s *soak, node string, _ time.Duration) {

@@ -9,10 +9,7 @@ setup() {
 client() {
   local n=0
   try unum keep /unum/travel
-  while running 2; do
-    # A client's mount ends with its daemon. The upgrade therefore takes this lock, and each save begins at the root.
-    { flock 4 && save $((++n)) && note progress; } 4<"$SOAK/laptop.sh"
-  done
+  while running 2; do outside_upgrade save $((++n)) && note progress; done
   echo $n >/unum/laptop/count
   try unum offline sync
 }

@@ -3,7 +3,10 @@
 # other nodes. Its children outlive a daemon's restart and wait for the patience, so no disturbance may fail a build.
 setup() {
   echo '#define FACTOR 7' >factor.h
-  printf '#!/bin/sh\nuname -n >"$2.node" && exec cc -I /unum/spread "$@"\n' >compile
+  cat >compile <<'END'
+#!/bin/sh
+uname -n >"$2.node" && exec cc -I /unum/spread "$@"
+END
   chmod +x compile
   cat >Makefile <<'END'
 main: main.o a.o b.o c.o ; /unum/spread/compile -o $@ $^
