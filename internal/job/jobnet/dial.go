@@ -8,6 +8,7 @@ import (
 	"errors"
 	"net"
 	"net/netip"
+	"slices"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -45,7 +46,7 @@ func (n *Network) DialFor(ctx context.Context, call Call) (net.Conn, error) {
 	}
 	addrs := n.serverAddrs()
 	if call.UDP && !call.Peer && n != nil {
-		addrs = []netip.Addr{n.addr} // from which the job's routes send the reply
+		addrs = []netip.Addr{n.replySource(n.source(call))}
 	} else if call.Guest && !call.Client.IsValid() {
 		addrs = []netip.Addr{localhost} // QEMU shows it as the guest's gateway, which needs no route
 	}
@@ -77,6 +78,27 @@ func (n *Network) serverAddrs() []netip.Addr {
 		addrs = append(addrs, parseAddr(static))
 	}
 	return append(addrs, n.addr)
+}
+
+// replySource returns the address from which the job's routes send a datagram to a client. A request to another of its
+// addresses would get no reply from a server that listens on all.
+func (n *Network) replySource(client netip.Addr) netip.Addr {
+	if n.spec.Member == nil || !client.IsValid() {
+		return n.addr
+	}
+	var chosen netip.Addr
+	err := n.ns.Do(func() error {
+		c, err := net.DialUDP("udp4", nil, net.UDPAddrFromAddrPort(netip.AddrPortFrom(client, 1))) // sends nothing
+		if err != nil {
+			return err
+		}
+		chosen = c.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap()
+		return c.Close()
+	})
+	if err != nil || !slices.Contains(n.serverAddrs(), chosen) { // no route, or one into a tunnel
+		return n.addr
+	}
+	return chosen
 }
 
 // source returns the IPv4 address that stands for a client. No outsider may look like the job itself or a peer.

@@ -101,5 +101,22 @@ func (n *Network) installSteering() error {
 	addRule(c, in, marked(markToPeer), drop)
 	addRule(c, in, marked(markDaemon), syn, toDaemon, accept)
 	addRule(c, in, marked(markDaemon), syn, drop)
+
+	// Only the first translation of a connection counts, so this chain precedes the container's own.
+	n.translateSources(c, chain("sources", nftables.ChainTypeNAT, nftables.ChainHookPostrouting, nftables.ChainPriorityRef(*nftables.ChainPriorityNATSource-1)))
 	return c.Flush()
+}
+
+// translateSources gives a member's connections to the outside the only source that the node routes back. The routes
+// and the masquerading that a container adds would choose the service's address, which is the link's first.
+//
+// A socket that is bound to a tunnel's address is left alone: it must not get through when the tunnel's routes are gone.
+func (n *Network) translateSources(c *nftables.Conn, chain *nftables.Chain) {
+	leaves := meta(expr.MetaKeyOIFNAME, []byte(mainLink+"\x00")...)
+	forwarded := clause{&expr.Meta{Key: expr.MetaKeyIIF, Register: 1}, &expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: make([]byte, 4)}}
+	translate := clause{&expr.Immediate{Register: 1, Data: n.addr.AsSlice()}, &expr.NAT{Type: expr.NATTypeSourceNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: 1}}
+	addRule(c, chain, leaves, forwarded, translate)
+	for _, own := range n.serverAddrs() { // with n.addr, which a container's masquerading would replace
+		addRule(c, chain, leaves, header(expr.PayloadBaseNetworkHeader, ipSource, expr.CmpOpEq, own.AsSlice()), translate)
+	}
 }
