@@ -16,7 +16,7 @@ import (
 const wikiCompose = `services:
   db:
     image: $IMAGE
-    entrypoint: [sh, -c, 'echo db is up; exec sleep 999']
+    entrypoint: [sh, -c, 'echo db is up; for p in "10%%\\r20%%" "\\r50%%\\r\\033" "[K100%%\\033(" "B\\033[m done\\r" "\\r\\n"; do busybox printf "$$p"; sleep 0.3; done; exec sleep 999']
     volumes: ["./data:/srv/<b>data"]
     stop_grace_period: 1s
   web:
@@ -113,7 +113,7 @@ func appLogs(u *harness.ConsoleUser) {
 	inspect(u, "app")
 	u.OK(u.Browser.Eval(`(e => { e.value = "wiki-db"; e.dispatchEvent(new Event("change")) })(document.querySelector("select"))`, nil))
 	miss(u, "grüße")
-	seeIn(u, ".output", "db is up")
+	u.OK(u.Browser.Await(`document.querySelector(".output").textContent.endsWith("db | db is up\ndb | 100% done\n")`))
 }
 
 func appLabels(u *harness.ConsoleUser) {
