@@ -102,6 +102,17 @@ func consoleApp(u *harness.ConsoleUser, image string) {
 	if got := line(u, "UNUM app logs notes -t --tail 1"); !strings.HasPrefix(got, "web ") || !strings.HasSuffix(got, "Z <b>two</b>") {
 		u.T.Errorf("its log: %q", got)
 	}
+
+	click(u, "Apps", "Edit notes")
+	fill(u, "compose", consoleCompose+"    env_file: stack.env\n") // as in Portainer
+	for _, value := range []string{"first", "second"} {
+		fill(u, "variables", image+"WORD=three\nEXTRA="+value)
+		click(u, "Save and deploy")
+		harness.Until(u.T, "the container has the form's variables", harness.MigrationLimit, func() bool {
+			return line(u, `UNUM service exec -i=false notes-web sh -c 'echo $EXTRA' 2> /dev/null || :`) == value
+		})
+		see(u, "The application is deployed")
+	}
 }
 
 func consoleNewVM(u *harness.ConsoleUser) {

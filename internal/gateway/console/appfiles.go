@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"path"
+	"slices"
 	"strconv"
 	"strings"
 	"unicode/utf8"
@@ -91,6 +93,23 @@ func (r *fileRequest) edits(source appSource, files [2]appFile) (edited [2]appFi
 	return edited, err
 }
 
+// stackEnv is the name under which Portainer gives a Compose file the variables of its form.
+const stackEnv = "stack.env"
+
+// missingStackEnv returns the path of stackEnv if the Compose file mentions it and it does not exist, and otherwise nil.
+func (r *fileRequest) missingStackEnv(source appSource, edited [2]appFile) filePath {
+	dir, variables := path.Split(edited[1].Path)
+	if !strings.Contains(edited[0].Text, stackEnv) || variables == stackEnv || dir+path.Base(edited[0].Path) != edited[0].Path {
+		return nil
+	}
+	p := slices.Clone(source.files[0])
+	p[len(p)-1] = stackEnv
+	if _, err := r.lstat(p); !errs.Has(err, errs.NotFound) {
+		return nil
+	}
+	return p
+}
+
 // checkAppFiles makes a dry run with the editor's texts in place of the files.
 func checkAppFiles(r *fileRequest, source appSource, files [2]appFile) (any, error) {
 	edited, err := r.edits(source, files)
@@ -102,6 +121,9 @@ func checkAppFiles(r *fileRequest, source appSource, files [2]appFile) (any, err
 		if edited[i].Text != f.Text {
 			drafts[f.Path] = edited[i].Text
 		}
+	}
+	if p := r.missingStackEnv(source, edited); p != nil {
+		drafts[r.server.cfg.Mount+p.String()] = edited[1].Text
 	}
 	input, err := json.Marshal(drafts)
 	if err == nil {
@@ -115,8 +137,10 @@ func saveAppFiles(r *fileRequest, source appSource, files [2]appFile) (any, erro
 	if err != nil {
 		return nil, err
 	}
+	link := r.missingStackEnv(source, edited)
 	for i, p := range source.files {
-		if edited[i].Text == files[i].Text {
+		needsTarget := link != nil && files[i].Text == ""
+		if edited[i].Text == files[i].Text && !needsTarget {
 			continue
 		}
 		if err := r.saveText(p, edited[i].Text); err != nil {
@@ -124,7 +148,14 @@ func saveAppFiles(r *fileRequest, source appSource, files [2]appFile) (any, erro
 		}
 		files[i] = r.appFile(p, edited[i].Text)
 	}
-	return files, nil
+	if link == nil {
+		return files, nil
+	}
+	dir, name, err := r.parent(link)
+	if err == nil { // a copy would miss later edits
+		_, err = r.view.Symlink(r.ctx, dir.ID, name, path.Base(files[1].Path))
+	}
+	return files, errs.Wrap(err, "create", strconv.Quote(r.server.cfg.Mount+link.String()))
 }
 
 func (r *fileRequest) saveText(p filePath, text string) error {
