@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"io"
+	"os"
 	"slices"
 
 	"github.com/spf13/cobra"
@@ -73,6 +74,9 @@ file's directory by default.` + exitCodes,
 		if o.Progress = cmd.ErrOrStderr(); o.Build && o.NoBuild {
 			return errs.E(errs.Invalid, "", "", "--build and --no-build exclude each other")
 		}
+		if i := slices.IndexFunc(args, isPullPolicy); o.Pull && i >= 0 {
+			return errs.E(errs.Invalid, "", "", "--pull takes no value such as %q: alone it pulls all images, and without it each service's pull_policy decides", args[i])
+		}
 		if len(*files) > 0 && len(args) > 0 {
 			return errs.E(errs.Invalid, "", "", "name the files either all with --file or all as arguments, because their order matters")
 		}
@@ -104,6 +108,12 @@ file's directory by default.` + exitCodes,
 		return run(func(in *invocation, _ []string) error { return in.applyAll(items, o.DryRun) })(cmd, args)
 	}
 	return waiting(cmd)
+}
+
+// isPullPolicy reports whether an argument is a value of docker compose up --pull, and no file.
+func isPullPolicy(arg string) bool {
+	_, err := os.Lstat(arg)
+	return err != nil && slices.Contains([]string{"always", "missing", "never"}, arg)
 }
 
 func (in *invocation) applyAll(items []item, dryRun bool) error {

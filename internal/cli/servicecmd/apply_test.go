@@ -41,6 +41,17 @@ func TestFilesAsPeopleSaveThem(t *testing.T) {
 	}
 }
 
+func TestPullTakesNoPolicy(t *testing.T) {
+	for _, args := range []string{"--pull always", "-f compose.yaml --pull never"} {
+		cmd := applyCommand()
+		cmd.SilenceErrors, cmd.SilenceUsage = true, true
+		cmd.SetArgs(strings.Fields(args))
+		if err := cmd.Execute(); err == nil || !strings.Contains(err.Error(), "--pull takes no value") {
+			t.Errorf("%s: %v", args, err)
+		}
+	}
+}
+
 var badFiles = map[string]string{
 	"":                                      "no [service.NAME]",
 	shop + "replcas = 2":                    `f:13: service.db.replcas: unknown key "replcas"`,

@@ -19,7 +19,8 @@ docker compose run --rm does. The container has no published ports, and gets non
 Stopped dependencies start first. The Compose files are not needed. Only the owner and root may do this.
 
 The command gets the standard input, and a terminal if both input and output are one. It runs at most once.
-If the connection ends first, it gets SIGINT, SIGHUP and SIGKILL, a second apart.
+With a terminal, Ctrl-C goes to the command. Any other interruption returns at once, without the command's further
+output. The command then gets SIGINT, SIGHUP and SIGKILL, a second apart, as it does if the connection ends.
 
 The exit code is the command's, 126 if it could not start, and 125 if Unum failed.`,
 		Example: "  unum app run shop web ./manage.py migrate\n  unum app run --entrypoint sh -u root shop web\n  unum app run shop db psql -h db -U postgres < dump.sql"}

@@ -37,6 +37,9 @@ func (in *invocation) applyApp(a *compose.App, o app.Options, data appfiles.Choi
 	in.remark(plan.Remarks)
 	if o.DryRun {
 		printf(in.out, "(a dry run does not check the images' content)\n")
+		if o.Pull {
+			printf(in.out, "(it has not asked the registries, so --pull may update further services)\n")
+		}
 		return nil
 	}
 	if err := plan.Record(in.ctx); err != nil || in.detach {
