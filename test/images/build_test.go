@@ -111,8 +111,9 @@ func buildAndLoad(c harness.ImageLab) {
 	c.Fails("head -c 9000 "+saved+" | "+other+"image load", 125, "ends too early")
 	c.Says("ls -A /unum/.roots/4712; gzip < "+saved+" | "+other+"image load | cut -d' ' -f3; "+other+"run --on n2 --image site-web cat /srv/page",
 		"index.docker.io/library/site-web:latest\nloaded\n")
-	c.Says(inSite+"unum image load -t base "+saved+" >&2; printf 'FROM base\\nARG A\\nRUN echo $A > /srv/page' > Dockerfile; A=root unum image build --build-arg A -t site-web >&2; "+
+	c.Says(inSite+"unum image load -t base -i "+saved+" >&2; printf 'FROM base\\nARG A\\nRUN echo $A > /srv/page' > Dockerfile; A=root unum image build --build-arg A -t site-web >&2; "+
 		"unum run --on n3 --image site-web cat /srv/page; unum image prune --build-cache >&2; ls -A $TMPDIR/unum-build-0", "root\n")
+	c.Fails(inSite+"$zora image build -t MyApp", 125, `invalid name "MyApp"`)
 	c.Says(inSite+"$zora apply >&2; $zora service update site-web >&2; "+page, "2\n")
 }
 

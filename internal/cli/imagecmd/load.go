@@ -19,7 +19,7 @@ import (
 
 func loadCommand() *cobra.Command {
 	var tags []string
-	var platform string
+	var platform, input string
 	cmd := &cobra.Command{
 		Use:   "load [FILE]",
 		Short: "Store the images of an archive",
@@ -31,6 +31,11 @@ Existing jobs and services keep their image.`,
   unum image load --tag shop:2 shop.oci.tar`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
+			if input != "" && len(args) > 0 {
+				return errs.E(errs.Invalid, "image load", "", "name the archive either as FILE or with --input")
+			} else if input != "" {
+				args = []string{input}
+			}
 			archive, name := os.Stdin, "standard input"
 			if len(args) == 1 && args[0] != "-" {
 				if archive, err = os.Open(args[0]); err != nil {
@@ -63,6 +68,7 @@ Existing jobs and services keep their image.`,
 		},
 	}
 	cmd.Flags().StringArrayVarP(&tags, "tag", "t", nil, "give the archive's only image this `NAME` instead of its own; repeatable")
+	cmd.Flags().StringVarP(&input, "input", "i", "", "read the archive from `FILE`, as in docker load")
 	cmd.Flags().StringVar(&platform, "platform", "", "linux/amd64 or linux/arm64 (default: this machine's)")
 	return cmd
 }
@@ -74,7 +80,7 @@ func expandTags(names []string) (err error) {
 			return errs.E(errs.Invalid, "", "", "the name of a loaded or built image cannot have a digest")
 		}
 		if names[i], err = userstore.Ref(name); err != nil {
-			return err
+			return errs.E(errs.Invalid, "", "", "invalid name %.200q for an image: want [REGISTRY/]NAME[:TAG], with the name in lower case", name)
 		}
 	}
 	return nil
