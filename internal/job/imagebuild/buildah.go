@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"os"
 	"os/exec"
@@ -25,6 +26,9 @@ import (
 
 // searchPath is the PATH of a build's job.
 const searchPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+
+// maxOpenFiles bounds the open files of RUN, because some programs close every possible descriptor. buildah's default is 1,024.
+const maxOpenFiles = 1 << 20
 
 // Find returns the path of buildah.
 func Find() (string, error) {
@@ -164,11 +168,19 @@ func (b buildah) build(ctx context.Context, o *order) error {
 			return err
 		}
 	}
-	if err := errors.Join(os.WriteFile(work("Dockerfile"), o.Dockerfile, 0o600), os.WriteFile(work("ignore"), []byte(strings.Join(o.Ignore, "\n")), 0o600)); err != nil {
+	ignore := strings.Join(o.Ignore, "\n")
+	if len(o.Copied) > 0 { // the copy is filtered already
+		ignore = ""
+	}
+	if err := errors.Join(os.WriteFile(work("Dockerfile"), o.Dockerfile, 0o600), os.WriteFile(work("ignore"), []byte(ignore), 0o600)); err != nil {
 		return err
 	}
 	if err := mountContext(ctx, o, work("context")); err != nil {
 		return err
+	}
+	var files unix.Rlimit
+	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &files); err != nil {
+		return errs.Wrap(err, "read the limit of open files", "")
 	}
 	network := "host"
 	if o.NoNetwork {
@@ -176,7 +188,8 @@ func (b buildah) build(ctx context.Context, o *order) error {
 	}
 	// With the isolation "chroot", RUN would see the node's devices and could leave its root.
 	cmd := b.command(ctx, "bud", "--isolation", "rootless", "--runtime", b.runtime, "--network", network, "--format", "docker", "--layers",
-		"--force-rm", "--pull-never", "--identity-label=false", "--file", work("Dockerfile"), "--ignorefile", work("ignore"), "--iidfile", work("id"))
+		"--force-rm", "--pull-never", "--identity-label=false", "--file", work("Dockerfile"), "--ignorefile", work("ignore"), "--iidfile", work("id"),
+		"--ulimit", fmt.Sprintf("nofile=%[1]d:%[1]d", min(files.Max, maxOpenFiles)))
 	if o.NoCache {
 		cmd.Args = append(cmd.Args, "--no-cache")
 	}

@@ -5,8 +5,10 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -47,12 +49,48 @@ type Builder struct {
 }
 
 // Check reads what a build starts from, without building or pulling.
-func (s *Spec) Check() error {
+func (s *Spec) Check(ctx context.Context) error {
 	d, _, err := s.read()
-	if err == nil {
-		_, err = d.check()
+	if err != nil {
+		return err
 	}
-	return err
+	n, err := d.check()
+	if err != nil || len(n.uses) == 0 {
+		return err
+	}
+	return checkSupport(n.uses, installedRelease(ctx))
+}
+
+// Images returns the names of the images that a build needs. It leaves a faulty Dockerfile to Check and Build.
+func (s *Spec) Images() []string {
+	d, _, err := s.read()
+	if err != nil {
+		return nil
+	}
+	_, n := d.rewrite(setting{})
+	return n.images
+}
+
+// check returns what the build needs as far as the Dockerfile shows it, or refuses one that no buildah can build.
+func (d *dockerfile) check() (needs, error) {
+	_, n := d.rewrite(setting{})
+	for _, name := range n.images {
+		if _, err := userstore.Ref(name); err != nil {
+			return n, errs.E(errs.Invalid, "", "", "the Dockerfile names %.200q, which is neither an earlier stage nor a valid name for an image", withoutCredentials(name))
+		}
+	}
+	return n, checkSupport(n.uses, anyRelease)
+}
+
+// readDockerfile also accepts the default name in lower case, as Docker does.
+func readDockerfile(name string) (string, error) {
+	text, err := readText(name)
+	if errors.Is(err, fs.ErrNotExist) && filepath.Base(name) == "Dockerfile" {
+		if text, other := readText(filepath.Join(filepath.Dir(name), "dockerfile")); !errors.Is(other, fs.ErrNotExist) {
+			return text, other
+		}
+	}
+	return text, err
 }
 
 // read returns the Dockerfile, and the order as far as the specification decides it.
@@ -66,7 +104,7 @@ func (s *Spec) read() (*dockerfile, *order, error) {
 	o := &order{Context: dir, Args: s.Args, Labels: s.Labels, NoNetwork: s.NoNetwork, NoCache: s.NoCache}
 	text, ignoreFiles := s.Inline, []string{filepath.Join(dir, ".dockerignore")}
 	if s.Dockerfile != "" {
-		if text, err = readText(s.Dockerfile); err != nil {
+		if text, err = readDockerfile(s.Dockerfile); err != nil {
 			return nil, nil, errs.Wrap(err, "read the Dockerfile", "")
 		}
 		ignoreFiles = []string{s.Dockerfile + ".dockerignore", ignoreFiles[0]}
@@ -75,7 +113,11 @@ func (s *Spec) read() (*dockerfile, *order, error) {
 		return nil, nil, err
 	}
 	d, err := parseDockerfile(text, s.Target, runtime.GOARCH, s.Args)
-	return d, o, err
+	if err != nil {
+		return nil, nil, err
+	}
+	d.matchesNothing = emptyWildcards(dir, o.Ignore)
+	return d, o, nil
 }
 
 // Build returns the directory of the image for a specification. Unless b.Force is set, it starts no job if the store has
@@ -129,21 +171,15 @@ func (b *Builder) build(ctx context.Context, s *Spec, name string) (string, erro
 	if slices.ContainsFunc(needed.images, func(base string) bool { return sameRef(base, name) }) {
 		return "", errs.E(errs.Invalid, "", "", "the image would replace its own base, so each build would add to the one before").WithRemedy("another name for the image")
 	}
-	bases, err := b.getBases(ctx, s, &needed)
-	if err != nil {
+	var set setting
+	if o.Bases, set.bases, err = b.getBases(ctx, s, needed.images); err != nil {
 		return "", err
 	}
-	for _, name := range needed.images {
-		o.Bases = append(o.Bases, bases[name])
-	}
-	if needed.mountsContext {
+	text, needed := d.rewrite(set)
+	if needed.mountsContext || hasDeepException(o.Ignore) {
 		o.Copied = needed.sources
 	}
-	rewrite := func(inputs string) []byte {
-		text, _ := d.rewrite(func(image string) string { return baseName(bases[image]) }, inputs)
-		return []byte(text)
-	}
-	o.Store, o.Dockerfile = b.Store.Dir, rewrite("")
+	o.Store, o.Dockerfile = b.Store.Dir, []byte(text)
 	inputs, err := o.fingerprint(ctx, needed.sources)
 	if err != nil {
 		return "", err
@@ -151,12 +187,24 @@ func (b *Builder) build(ctx context.Context, s *Spec, name string) (string, erro
 	if dir := image.FindBuild(o.Store, inputs); dir != "" && !b.Force {
 		return dir, nil
 	}
+	installed := anyRelease
+	if len(needed.uses) > 0 || needed.startInterval {
+		installed = installedRelease(ctx)
+	}
+	if err := checkSupport(needed.uses, installed); err != nil {
+		return "", err
+	}
 	fmt.Fprintf(b.Output, "unum: building %s\n", name)
+	if set.noStartInterval = needed.startInterval && installed <= lastWithoutStartInterval; set.noStartInterval {
+		fmt.Fprintf(b.Output, "unum: HEALTHCHECK --start-interval is left out, because buildah 1.%d does not support it\n", installed)
+	}
 	if !s.NoNetwork {
 		fmt.Fprintln(b.Output, "unum:", NetworkRemark)
 	}
+	set.inputs = inputs
+	text, _ = d.rewrite(set)
 	final, run := *o, b.run
-	if final.Dockerfile = rewrite(inputs); run == nil {
+	if final.Dockerfile = []byte(text); run == nil {
 		run = runAsJob
 	}
 	dir, err := run(ctx, &final, b.Output)
@@ -169,10 +217,10 @@ func (b *Builder) build(ctx context.Context, s *Spec, name string) (string, erro
 	return dir, image.RecordBuild(ctx, dir, inputs)
 }
 
-// getBases returns the directories of the images that a build needs, by name.
-func (b *Builder) getBases(ctx context.Context, s *Spec, n *needs) (map[string]string, error) {
-	dirs := map[string]string{}
-	for _, name := range n.images {
+// getBases returns the directories of the named images, and their descriptions by name.
+func (b *Builder) getBases(ctx context.Context, s *Spec, names []string) (dirs []string, _ map[string]base, _ error) {
+	bases := map[string]base{}
+	for _, name := range names {
 		dir, err := b.find(name), error(nil)
 		if dir == "" {
 			dir, err = b.Store.Get(ctx, name, s.Bases)
@@ -182,14 +230,11 @@ func (b *Builder) getBases(ctx context.Context, s *Spec, n *needs) (map[string]s
 		}
 		c, unreadable := image.Config(dir)
 		if err = cmp.Or(err, unreadable); err != nil {
-			return nil, errs.Wrap(err, "get the base image", fmt.Sprintf("%.200q", withoutCredentials(name)))
+			return nil, nil, errs.Wrap(err, "get the base image", fmt.Sprintf("%.200q", name))
 		}
-		if dirs[name] = dir; len(c.OnBuild) > 0 { // its instructions may copy anything
-			n.sources = append(n.sources, ".")
-			n.mountsContext = n.mountsContext || strings.Contains(strings.Join(c.OnBuild, " "), "--mount")
-		}
+		dirs, bases[name] = append(dirs, dir), base{baseName(dir), c}
 	}
-	return dirs, nil
+	return dirs, bases, nil
 }
 
 func sameRef(a, b string) bool {

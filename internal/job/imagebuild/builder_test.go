@@ -1,6 +1,7 @@
 package imagebuild
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -11,9 +12,11 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/control/socket"
@@ -219,15 +222,102 @@ func TestBindMountsOfTheContext(t *testing.T) {
 	r.build("app", Spec{Inline: "FROM base\nCOPY f /\nRUN --mount=target=/m cd /m; (find . | sort; stat -c %a f; cat link) > /seen"})
 	r.has("seen", ". ./data ./data/kept ./f ./link 750 1")
 
+	if out, err := r.try("app", Spec{Inline: "FROM base\nRUN --mount=target=/m rm /m/f"}); err == nil || !strings.Contains(out, "Read-only") {
+		t.Errorf("a write to an ordinary mount: %v: %s", err, out)
+	}
 	const remove = "RUN --mount=type=bind,target=/m,rw rm /m/f"
 	if out, err := r.try("app", Spec{Inline: "FROM base\n" + remove}); err == nil || !strings.Contains(out, "remove rw") {
 		t.Errorf("a writable mount: %v: %s", err, out)
 	}
 	r.build("trigger", Spec{Inline: "FROM base\nONBUILD " + remove})
-	if out, err := r.try("app", Spec{Inline: "FROM trigger"}); err == nil {
+	if out, err := r.try("app", Spec{Inline: "FROM trigger"}); err == nil || !strings.Contains(out, "remove rw") {
 		t.Errorf("a base image's writable mount: %s", out)
 	}
 	r.sh("test -e context/f")
+}
+
+// The expected values follow dispatchArg and init in BuildKit's dockerfile2llb.
+func TestArgumentsAsInBuildKit(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Images)
+	r := newRig(t, 4711)
+	s := Spec{Args: map[string]string{}, Inline: `ARG A=$TARGETARCH FROM_BASE=global
+		FROM base AS parent
+		ENV TOP=/srv KEPT="a b=c"
+		ARG A GIVEN=default DIR=$TOP/app SUB="$DIR/a b" KEPT=parent
+		ENV TOP=/later
+		FROM parent AS middle
+		FROM middle
+		WORKDIR $DIR/
+		ARG TOP
+		RUN echo $A $GIVEN $PWD $SUB $KEPT $TOP > /inherited
+		ARG FROM_BASE KEPT=$KEPT+ TOP=1 TOP=2
+		ENV TOP=$TOP
+		RUN ["sh", "-c", "echo $FROM_BASE $KEPT $TOP > /overridden"]`}
+	for _, given := range []string{"", "given"} { // the second build finds the first one's layers
+		if given != "" {
+			s.Args = map[string]string{"GIVEN": given, "FROM_BASE": given}
+		}
+		r.build("app", s)
+		r.has("inherited", runtime.GOARCH+" "+cmp.Or(given, "default")+" /srv/app /srv/app/a b a b=c /later")
+		r.has("overridden", cmp.Or(given, "global")+" a b=c+ 2")
+		c, err := image.Config(r.store.Find("app"))
+		env := slices.DeleteFunc(slices.Sorted(slices.Values(c.Env)), func(pair string) bool { return strings.HasPrefix(pair, "PATH=") })
+		if err != nil || !slices.Equal(env, []string{"FROM_BASE=yes", "KEPT=a b=c", "TOP=2"}) {
+			t.Errorf("the image's environment is %q: %v", env, err)
+		}
+	}
+}
+
+func TestExceptionsBelowIgnoredDirectories(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Images)
+	r := newRig(t, 4711)
+	r.sh("cd context; mkdir -p src/pkg docs; touch src/a.py src/pkg/b.py src/pkg/log docs/README.md docs/other")
+	for ignore, want := range map[string]string{
+		"* !src/**/*.py":                    "./src/a.py ./src/pkg/b.py",
+		"* !src/*/log":                      "./src/pkg/log",
+		".* busybox src docs !**/README.md": "./docs/README.md",
+	} {
+		r.sh("set -f; printf '%s\\n' " + ignore + " > context/.dockerignore")
+		r.build("app", Spec{Inline: "FROM base\nCOPY . /c\nRUN cd /c; find . -type f | sort > /seen"})
+		r.has("seen", want)
+	}
+}
+
+func TestWhatBuildahAloneWouldRefuse(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Images)
+	r := newRig(t, 4711)
+	r.sh(`cd context; echo 1 | tee f secret; echo secret > .dockerignore; cat > dockerfile <<END
+		FROM base
+		HEALTHCHECK --interval=7s --start-interval=2s CMD true
+		WORKDIR /app
+		COPY .npmrc* ./
+		COPY [f] secret* lock* ./
+		RUN --mount=type=bind,source=f,target=m cat /app/m > /mounted; ls -A > /seen; ulimit -n > /files
+END`)
+	s := Spec{Dockerfile: r.top + "/context/Dockerfile"}
+	r.build("app", s)
+	r.has("mounted", "1")
+	r.has("seen", "f m")
+	var files syscall.Rlimit
+	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files); err != nil {
+		t.Fatal(err)
+	}
+	r.has("files", fmt.Sprint(min(files.Max, maxOpenFiles)))
+	if c, err := image.Config(r.store.Find("app")); err != nil || c.Healthcheck == nil || c.Healthcheck.Interval != 7*time.Second {
+		t.Errorf("the health check is %+v: %v", c.Healthcheck, err)
+	}
+	r.sh("echo 2 > context/.npmrc")
+	r.build("app", s)
+	r.has("app/.npmrc", "2")
+
+	r.build("trigger", Spec{Inline: "FROM base\nONBUILD VOLUME /srv"})
+	for _, text := range []string{"FROM trigger\nRUN echo 1 > /srv/f", "FROM base\nRUN <<EOF\necho 1 > /srv/f\nEOF"} {
+		if out, err := r.try("app", Spec{Inline: text}); err == nil { // a newer buildah
+			r.has("srv/f", "1")
+		} else if !strings.Contains(out, "of the Dockerfile: buildah 1.") {
+			t.Errorf("%q: %s", text, out)
+		}
+	}
 }
 
 func TestRunWritesBelowVolumes(t *testing.T) {

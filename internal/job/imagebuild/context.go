@@ -54,6 +54,45 @@ func ignorePatterns(names ...string) ([]string, error) {
 	return nil, nil
 }
 
+// hasDeepException reports whether an exception can reach into a directory that it does not name. buildah would skip that directory.
+func hasDeepException(ignore []string) bool {
+	return slices.ContainsFunc(ignore, func(pattern string) bool {
+		return strings.HasPrefix(pattern, "!") && (strings.Contains(pattern, "**") || strings.ContainsAny(path.Dir(pattern), `*?[\`))
+	})
+}
+
+// emptyWildcards returns a function that reports whether a source is a wildcard that certainly matches nothing in a context.
+// Its answer for a source never changes, so that all rewrites for one build agree.
+func emptyWildcards(dir string, ignore []string) func(source string) bool {
+	known := map[string]bool{}
+	return func(source string) bool {
+		if _, ok := known[source]; !ok {
+			known[source] = isEmptyWildcard(dir, source, ignore)
+		}
+		return known[source]
+	}
+}
+
+func isEmptyWildcard(dir, source string, ignore []string) bool {
+	parent, pattern := path.Split(path.Clean("/" + source)[1:])
+	if !strings.ContainsAny(pattern, "*?[") || strings.ContainsAny(source, "$:") {
+		return false
+	}
+	real, _ := filepath.EvalSymlinks(filepath.Join(dir, parent))
+	if real != filepath.Join(dir, parent) || strings.ContainsAny(parent, "*?[") {
+		return false
+	}
+	entries, unreadable := os.ReadDir(real)
+	matcher, err := patternmatcher.New(ignore)
+	return unreadable == nil && err == nil && !slices.ContainsFunc(entries, func(e fs.DirEntry) bool {
+		if matches, err := path.Match(pattern, e.Name()); !matches {
+			return err != nil
+		}
+		ignored, _ := matcher.MatchesOrParentMatches(parent + e.Name()) // walkContext reports a bad pattern
+		return !ignored || e.IsDir() && matcher.Exclusions()
+	})
+}
+
 // matchSources returns the paths in a context that the patterns can reach. In doubt, that is the whole context.
 func matchSources(dir string, patterns []string) (paths []string) {
 	whole := []string{"."}

@@ -17,19 +17,15 @@ import (
 )
 
 // mountContext shows an order's context read-only at a new directory. buildah 1.28 applies .dockerignore to no bind
-// mount, so a build that has one gets a copy without the ignored files.
+// mount, and misses deep exceptions, so a build with either gets a copy without the ignored files.
 func mountContext(ctx context.Context, o *order, at string) error {
 	if err := os.Mkdir(at, 0o755); err != nil {
 		return err
 	}
-	source := o.Context
-	if len(o.Copied) > 0 {
-		if err := copyContext(ctx, o, at); err != nil {
-			return errs.Wrap(err, "copy the build context", "")
-		}
-		source = at
+	if len(o.Copied) > 0 { // it stays writable, because buildah 1.39 opens the file of a bind mount for writing
+		return errs.Wrap(copyContext(ctx, o, at), "copy the build context", "")
 	}
-	err := unix.Mount(source, at, "", unix.MS_BIND|unix.MS_REC, "")
+	err := unix.Mount(o.Context, at, "", unix.MS_BIND|unix.MS_REC, "")
 	if err == nil {
 		err = kernel.MountSetattr(unix.AT_FDCWD, at, unix.AT_RECURSIVE, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY})
 	}

@@ -1,6 +1,7 @@
 package app
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -40,20 +41,71 @@ func (Local) Provide(ctx context.Context, a *compose.App, o ImageOptions) error 
 func provideImages(ctx context.Context, dir string, a *compose.App, o ImageOptions) error {
 	pulled := userstore.Deferred{}
 	p := provider{ImageOptions: o, builder: &imagebuild.Builder{Output: o.Progress, Force: o.Build}}
-	for _, builds := range []bool{true, false} { // a service may run the image that another builds
-		for _, s := range a.Services {
-			if (s.Build != nil) != builds {
-				continue
-			}
-			if err := p.provide(ctx, &userstore.Store{Dir: dir, Processor: processorOf(s), Progress: o.Progress, Deferred: pulled}, s); err != nil {
-				return fmt.Errorf("%s: %w\nno service has been changed", s.Where, err)
-			}
+	services, err := o.order(a.Services)
+	if err != nil {
+		return err
+	}
+	for _, s := range services {
+		if err := p.provide(ctx, &userstore.Store{Dir: dir, Processor: processorOf(s), Progress: o.Progress, Deferred: pulled}, s); err != nil {
+			return fmt.Errorf("%s: %w\nno service has been changed", s.Where, err)
 		}
 	}
 	if err := pulled.Publish(ctx); err != nil {
 		return err
 	}
 	return p.builder.Publish(ctx)
+}
+
+// order sorts services so that each follows those that provide its base images, or build the image that it runs.
+// Otherwise pulls come first, including the builds that pull their bases.
+func (o ImageOptions) order(services []compose.Service) (sorted []compose.Service, _ error) {
+	rank := func(s compose.Service) int {
+		if s.Build == nil {
+			return 0
+		} else if s.Build.Bases != userstore.Stored {
+			return 1
+		}
+		return 2
+	}
+	services = slices.SortedStableFunc(slices.Values(services), func(a, b compose.Service) int { return rank(a) - rank(b) })
+	started, done := map[int]bool{}, map[int]bool{}
+	var add func(i int) error
+	add = func(i int) error {
+		s := services[i]
+		if done[i] {
+			return nil
+		} else if started[i] {
+			return errs.E(errs.Invalid, "", s.Where, "the image %s is a base of its own base image", s.Request.Spec.Image)
+		}
+		started[i] = true
+		own, bases := fullName(s.Request.Spec.Image), map[string]bool{}
+		if s.Build != nil && !o.NoBuild {
+			for _, name := range s.Build.Images() {
+				bases[fullName(name)] = true
+			}
+		}
+		for j, other := range services {
+			if name := fullName(other.Request.Spec.Image); name != own && bases[name] || name == own && s.Build == nil && other.Build != nil {
+				if err := add(j); err != nil {
+					return err
+				}
+			}
+		}
+		done[i], sorted = true, append(sorted, s)
+		return nil
+	}
+	for i := range services {
+		if err := add(i); err != nil {
+			return nil, err
+		}
+	}
+	return sorted, nil
+}
+
+// fullName returns the reference for an image's name, or an invalid name as it is.
+func fullName(name string) string {
+	ref, _ := userstore.Ref(name) // the pull or the build reports it
+	return cmp.Or(ref, name)
 }
 
 func processorOf(s compose.Service) string {
@@ -133,17 +185,20 @@ func previewBuilds(ctx context.Context, a *compose.App, o ImageOptions) ([]strin
 	if err != nil {
 		return nil, err
 	}
-	return checkBuilds(dir, a, o)
+	return checkBuilds(ctx, dir, a, o)
 }
 
 // checkBuilds says, for a dry run with the store in dir, what would become of each build. It fails if a needed build cannot start.
-func checkBuilds(dir string, a *compose.App, o ImageOptions) (remarks []string, _ error) {
+func checkBuilds(ctx context.Context, dir string, a *compose.App, o ImageOptions) (remarks []string, _ error) {
+	if _, err := o.order(a.Services); err != nil {
+		return nil, err
+	}
 	for _, s := range a.Services {
 		if s.Build == nil || o.NoBuild {
 			continue
 		}
 		store := userstore.Store{Dir: dir, Processor: processorOf(s)}
-		pulled, err := !o.mustBuild(s, store.Find(s.Request.Spec.Image)), s.Build.Check()
+		pulled, err := !o.mustBuild(s, store.Find(s.Request.Spec.Image)), s.Build.Check(ctx)
 		if err != nil && !pulled {
 			return nil, fmt.Errorf("%s: %w", s.Where, err)
 		}

@@ -49,15 +49,33 @@ func TestAFailedPullMovesNoTag(t *testing.T) {
 	}
 }
 
+func TestBaseImagesAreProvidedFirst(t *testing.T) {
+	sorted, err := ImageOptions{}.order(loadApp(t, `services:
+  a: {image: shop-b}
+  b: {build: {dockerfile_inline: "FROM docker.io/library/mybase:latest\nCOPY --from=shop-d / /"}}
+  c: {image: mybase, build: {dockerfile_inline: FROM debian}}
+  d: {build: {dockerfile_inline: FROM scratch}}
+  e: {image: debian, pull_policy: always}`).Services)
+	var order string
+	for _, s := range sorted {
+		order += s.Request.Spec.App.Service
+	}
+	if err != nil || order != "ecdba" {
+		t.Errorf("the order is %q: %v", order, err)
+	}
+}
+
 func TestADryRunFailsWithABuildThatMustFail(t *testing.T) {
 	for service, want := range map[string]string{
 		"build: .": "read the Dockerfile",
-		"build: {dockerfile_inline: FROM a, target: b}": "no stage",
-		"build: ., image: app, pull_policy: never":      "read the Dockerfile",
-		"build: ., image: app":                          "",
-		"build: {dockerfile_inline: FROM a}":            "",
+		"build: {dockerfile_inline: FROM a, target: b}":                                             "no stage",
+		"build: ., image: app, pull_policy: never":                                                  "read the Dockerfile",
+		"build: {dockerfile_inline: FROM Base}":                                                     "valid name",
+		"build: {dockerfile_inline: FROM shop-db}}, db: {build: {dockerfile_inline: FROM shop-web}": "a base of its own base",
+		"build: ., image: app":                                                                      "",
+		"build: {dockerfile_inline: FROM a}":                                                        "",
 	} {
-		remarks, err := checkBuilds(t.TempDir(), loadApp(t, "services: {web: {"+service+"}}"), ImageOptions{})
+		remarks, err := checkBuilds(t.Context(), t.TempDir(), loadApp(t, "services: {web: {"+service+"}}"), ImageOptions{})
 		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %q", service, err, want)
 		} else if err == nil && !strings.Contains(strings.Join(remarks, "\n"), imagebuild.NetworkRemark) {

@@ -41,7 +41,7 @@ func buildKeys() rules {
 		"platforms":           harmless("the image is built for the processor of the node that builds"),
 		"provenance sbom":     harmless("a built image has no attestations", "false"),
 		"extra_hosts":         harmless("RUN has the node's /etc/hosts"),
-		"shm_size ulimits":    harmless("RUN has buildah's default limits"),
+		"shm_size ulimits":    harmless("RUN has your limit of open files, and otherwise buildah's defaults"),
 		"isolation":           refused("Windows containers are not supported", "default"),
 		"secrets ssh":         refused("a build cannot have secrets or an SSH agent; build elsewhere, and use unum image load"),
 		"additional_contexts": refused("a build has one context; name other images in FROM or COPY --from"),

@@ -11,6 +11,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -63,6 +64,14 @@ func Export(ctx context.Context, dir, to string) error {
 // VolumeLabel begins the names of the labels that stand for volumes during a build, and whose values are the directories.
 // buildah 1.28 discards what RUN writes below a volume that it knows.
 const VolumeLabel = "unum.build.volume."
+
+// ArgumentVariable begins the names of the environment variables that pass arguments from one stage of a build to the next.
+const ArgumentVariable = "unum_inherited_"
+
+// dropArguments removes a built image's variables with the prefix ArgumentVariable.
+func (conf *configuration) dropArguments() {
+	conf.Config.Env = slices.DeleteFunc(conf.Config.Env, func(pair string) bool { return strings.HasPrefix(pair, ArgumentVariable) })
+}
 
 // restoreVolumes turns a built image's labels with the prefix VolumeLabel back into volumes.
 func (conf *configuration) restoreVolumes() {

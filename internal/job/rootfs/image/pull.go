@@ -241,6 +241,7 @@ func (p *pull) unpack(ctx context.Context, m *manifest, work string) (*staged, e
 func (t *tree) finishImage(work string, conf *configuration, origin string) (_ *staged, err error) {
 	if origin == Built {
 		conf.restoreVolumes()
+		conf.dropArguments()
 	}
 	c := &conf.Config
 	volumes := slices.Sorted(maps.Keys(c.Volumes))
