@@ -43,6 +43,7 @@ func planText(t *testing.T, node *dyingNode, text string, dryRun bool) *Plan {
 func TestInheritedMounts(t *testing.T) {
 	const (
 		data     = "type=volume,source=shop-data._var_lib_db,target=/var/lib/db"
+		nested   = "type=volume,source=shop_vol,subpath=db,target=/var/lib/db"
 		unshared = "shop-app does not share the volume "
 	)
 	for _, c := range []struct {
@@ -57,8 +58,17 @@ func TestInheritedMounts(t *testing.T) {
 			"type=volume,source=shop_vol,target=/v,readonly,nocopy", "type=bind,source=/srv,target=/b,create,nocopy", "type=volume,source=shop-data._a,target=/a,nocopy"}, ""},
 		{"its own mount wins", "data: {image: db}, app: {image: db, volumes_from: [data], volumes: ['vol:/var/lib/db']}", []string{"type=volume,source=shop_vol,target=/var/lib/db"}, ""},
 		{"the last source wins", "old: {image: db}, data: {image: db}, app: {image: db, volumes_from: [old, data]}", []string{data + ",nocopy"}, ""},
-		{"a volume within a mount", "data: {image: db, volumes: ['vol:/var/lib']}, app: {image: plain, volumes_from: [data]}", []string{"type=volume,source=shop_vol,target=/var/lib,nocopy"}, ""},
-		{"that mount is replaced", "data: {image: db, volumes: ['vol:/var/lib']}, app: {image: plain, volumes_from: [data], tmpfs: /var/lib}", []string{"type=tmpfs,target=/var/lib"}, unshared + "/var/lib/db "},
+		{"a volume within a mount", "data: {image: db, volumes: ['vol:/var/lib']}, app: {image: plain, volumes_from: [data]}", []string{"type=volume,source=shop_vol,target=/var/lib,nocopy", nested + ",create,nocopy"}, ""},
+		{"read-only within a mount", "data: {image: db, volumes: ['vol:/var/lib']}, app: {image: db, volumes_from: ['data:ro']}", []string{
+			"type=volume,source=shop_vol,target=/var/lib,readonly,nocopy", nested + ",readonly,create,nocopy"}, ""},
+		{"within a path", "data: {image: db, volumes: ['/srv:/var']}, app: {image: db, volumes_from: ['data:ro']}", []string{
+			"type=bind,source=/srv,target=/var,readonly,create,nocopy", "type=bind,source=/srv/lib/db,target=/var/lib/db,readonly,create,nocopy"}, ""},
+		{"a plain read-only mount", "data: {image: db, volumes: ['vol:/var/lib']}, app: {image: db, volumes: ['vol:/var/lib:ro']}, other: {image: plain, volumes: ['vol:/var/lib:ro']}", []string{
+			"type=volume,source=shop_vol,target=/var/lib,readonly", nested + ",readonly,create,nocopy"}, ""},
+		{"two heirs", "data: {image: plain, volumes: ['vol:/var/lib']}, db: {image: db, volumes_from: [data]}, app: {image: db, volumes_from: ['data:ro']}", []string{
+			"type=volume,source=shop_vol,target=/var/lib,readonly,nocopy", nested + ",readonly,create,nocopy"}, ""},
+		{"nobody keeps data there", "data: {image: plain, volumes: ['vol:/var/lib']}, app: {image: db, volumes: ['vol:/var/lib:ro']}", []string{"type=volume,source=shop_vol,target=/var/lib,readonly"}, ""},
+		{"that mount is replaced", "data: {image: db, volumes: ['vol:/var/lib']}, app: {image: plain, volumes_from: [data], tmpfs: /var/lib}", []string{"type=tmpfs,target=/var/lib", nested + ",create,nocopy"}, ""},
 		{"an ignored volume", "data: {image: php}, app: {image: plain, volumes_from: [data]}", []string{"type=volume,source=shop-data._srv_www,target=/srv/www,nocopy"}, unshared + "/run/php "},
 	} {
 		node := &dyingNode{services: map[string]*api.Service{}}

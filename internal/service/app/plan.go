@@ -149,10 +149,11 @@ func (p *Plan) requests(ctx context.Context, dryRun bool) (requests []*api.PutSe
 		req := proto.CloneOf(s.Request)
 		req.DryRun, requests, specs = dryRun, append(requests, req), append(specs, req.Spec)
 	}
-	if remarks, err = p.inheritMounts(requests); err != nil {
+	placed, err := p.workspace.Place(ctx, p.app, specs, dryRun)
+	if err != nil {
 		return nil, nil, err
 	}
-	placed, err := p.workspace.Place(ctx, p.app, specs, dryRun)
+	remarks, err = p.inheritMounts(requests) // last, or a part of a relative path would be copied as a path of its own
 	return requests, append(remarks, placed...), err
 }
 

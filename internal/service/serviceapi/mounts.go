@@ -49,6 +49,9 @@ func (sv *Server) setMounts(ctx context.Context, s *servicestate.Service, v *ser
 			return true
 		default:
 			remarks = append(remarks, fmt.Sprintf("%s keeps %s in %s/%s", s.Name, m.Target, store, m.Source))
+			if slices.ContainsFunc(given, func(o jobstate.Mount) bool { return o.ReadOnly && mounts.Within(m.Target, o.Target) }) {
+				remarks = append(remarks, fmt.Sprintf("that volume hides what the read-only mount has in %s; to read those files, mount them at that very path", m.Target))
+			}
 		}
 		return false
 	})
