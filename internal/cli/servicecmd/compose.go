@@ -112,7 +112,7 @@ func (in *invocation) awaitStep(step app.Step, toEnd bool, failed []string) (ok 
 			return doomed && s.Healthy == 0 || in.awaitsUnhealthy(s, nil) // otherwise it is about to be rolled back
 		}
 		failures := s.Failure.GetCount() - change.Failures
-		excused := s.State == "updating" // the controller does not count exits while a dependency starts
+		excused := s.State == "updating" || s.State == "starting" && !doomed // the controller does not count exits while a dependency starts
 		return atRest(s) || failures > rollout.ToleratedCrashes && !excused || failures > 0 && time.Since(began) > s.Spec.HealthTimeout.AsDuration()
 	})
 	if err != nil {

@@ -83,6 +83,8 @@ type Inputs struct {
 	Replicas map[ids.Job]Observation
 	Peers    map[string]Peer     // by name; at least the dependencies and the services in its networks
 	Daemons  map[ids.Node]Daemon // of all server nodes, if NeedsDaemons says so
+
+	excused bool // the planner's startup.excused, for the replica that is being judged
 }
 
 // Plan is the result of a step. The caller stores Next only if the record has not changed meanwhile.
@@ -216,8 +218,12 @@ func (p *Planner) judge(s step) (stable bool, excused []Excuse) {
 			excused, p.notBefore = append(excused, s.excuse(r, o, "during a failover or move of "+peer)), s.in.Now+movePause
 		} else if !undecided {
 			if dependencyStarts && s.toleratesExit(r) {
-				s.Crashes = min(s.Crashes, startupCrashes)
+				p.startup.excused = true
+				if s.Current.Restart.Attempts == 0 { // or else they would never be used up
+					s.Crashes = min(s.Crashes, startupCrashes)
+				}
 			}
+			s.in.excused = p.startup.excused
 			s.judgeReplica(r, o, lasted)
 		}
 	}
@@ -276,11 +282,15 @@ func (s step) fail(r *servicestate.Replica, why string) {
 		why += "; the previous image does not return by itself, because the data may have been converted (see unum service rollback)"
 	}
 	s.Failure = servicestate.Failure{Count: s.Failure.Count + 1, Version: r.Version, Job: r.Job, Node: s.in.Replicas[r.Job].Node, Why: why, Time: s.in.Wall}
-	mayRollBack := s.Previous != nil && !s.Previous.Failed && wasRunning(s.Previous) && !s.converted() && !s.leavesProvider()
-	if s.onTrial(r.Version) && !(mayRollBack && s.toleratesExit(r)) {
+	mayRollBack := s.mayRollBack()
+	if s.onTrial(r.Version) && !((mayRollBack || s.in.excused) && s.toleratesExit(r)) {
 		s.Current.Failed = true
 		s.Failure.RolledBack = mayRollBack && Rollback(s.Service)
 	}
+}
+
+func (s step) mayRollBack() bool {
+	return s.Previous != nil && !s.Previous.Failed && wasRunning(s.Previous) && !s.converted() && !s.leavesProvider()
 }
 
 func (s step) countRestarts(n uint64, why string) {

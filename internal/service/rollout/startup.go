@@ -7,7 +7,7 @@ import (
 )
 
 // Many programs exit until their database answers. An update that restarts both must not be rolled back for that,
-// because the database would keep its new settings.
+// because the database would keep its new settings. A version that cannot be rolled back must not be reported as failed.
 
 const (
 	// uncheckedStartup is how long a dependency without a health check is taken to be starting.
@@ -23,6 +23,7 @@ type startup struct {
 	version  uint64
 	released timer[bool]
 	until    time.Duration // when the last unchecked dependency is taken to have started
+	excused  bool          // it has exited meanwhile, so it gets its remaining exits even if it cannot be rolled back
 }
 
 // noteStartups reports whether the current version is on trial while one of its dependencies may still be starting.
@@ -43,7 +44,8 @@ func (p *Planner) noteStartups(s step) bool {
 			p.startup.until = s.in.Now + uncheckedStartup
 		}
 	})
-	return p.startup.released.observe(v.Run.Released, s.in.Now) < startupLimit && (starting || s.in.Now < p.startup.until)
+	// Without a rollback to avoid, a guess would only delay the news that a version is broken.
+	return p.startup.released.observe(v.Run.Released, s.in.Now) < startupLimit && (starting || s.in.Now < p.startup.until && s.mayRollBack())
 }
 
 // visitDependencies calls visit for the existing dependencies of a version, and for theirs.

@@ -56,3 +56,53 @@ func TestExitsDoNotCountWhileADependencyStarts(t *testing.T) {
 		})
 	}
 }
+
+// startingDatabase returns a database that is not healthy yet, and a function that lets web exit for some seconds.
+func startingDatabase(web *world) (db *world, crash func(seconds int)) {
+	db = newWorld(web.t, 1, "sick")
+	db.s.Current.Spec.Container.Health.Test, db.s.Current.HealthTimeout = []string{"CMD", "true"}, time.Hour
+	v := &web.s.Current
+	v.App.Name, v.DependsOn, v.Run.Released = "shop", []servicestate.Dependency{{Service: "db"}}, true
+	return db, func(seconds int) {
+		for range seconds {
+			if r := web.s.Replicas; len(r) > 0 && Stays(web.s, &r[0]) && r[0].Version == web.s.Latest {
+				web.exit(false)
+			}
+			web.in.Peers = map[string]Peer{"db": {db.s, db.in.Replicas}}
+			web.run(1)
+			db.run(1)
+		}
+	}
+}
+
+func TestAttemptsAreLimitedWhileADependencyStarts(t *testing.T) {
+	web := newWorld(t, 1, "good")
+	web.wantSettled(1)
+	web.update("good")
+	web.s.Current.Restart = servicestate.RestartPolicy{When: servicestate.OnFailure, Attempts: 5}
+	_, crash := startingDatabase(web)
+	if crash(300); web.s.Failure.Count != 6 || !web.s.Failure.RolledBack {
+		t.Errorf("after %d exits: %+v", web.s.Failure.Count, web.s)
+	}
+}
+
+func TestAFirstVersionOutlastsItsDependencysStart(t *testing.T) {
+	for _, checked := range []bool{true, false} {
+		web := newWorld(t, 1, "good")
+		db, crash := startingDatabase(web)
+		if checked {
+			if crash(180); web.s.Current.Failed || web.s.Failure.Count <= ToleratedCrashes {
+				t.Fatalf("while the database starts: %+v", web.s)
+			}
+		} else {
+			db.s.Current.Spec.Container.Health.Test = nil
+		}
+		db.s.Current.Health = "good"
+		if crash(12); checked && web.s.Current.Failed {
+			t.Errorf("just after the database's start: %+v", web.s)
+		}
+		if crash(78); !web.s.Current.Failed {
+			t.Errorf("checked %v: a broken version has not failed: %+v", checked, web.s)
+		}
+	}
+}
