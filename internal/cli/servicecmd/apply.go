@@ -63,7 +63,7 @@ file's directory by default.` + exitCodes,
 	f.BoolVar(&input.AllowUnset, "allow-unset", false, "Compose: take an undefined variable as empty, instead of refusing it")
 	f.BoolVar(&o.RemoveOrphans, "remove-orphans", false, "Compose: remove the application's services that the files no longer have")
 	f.StringArrayVar(&data.Replace, "replace-data", nil, "Compose: start from your files in the relative `PATH`, and set the application's copy aside; repeatable")
-	f.StringArrayVar(&data.Merge, "merge-data", nil, "Compose: copy your new and changed files in the relative `PATH`, although the application has written there; repeatable")
+	merge := mergeFlag(cmd)
 	f.BoolVar(&data.Keep, "keep-data", false, "Compose: continue with the application's copies of the relative paths that need a decision, without your changes")
 	f.BoolVar(&o.Pull, "pull", false, "Compose: update the images and base images from their registries; if one fails, change nothing")
 	f.BoolVar(&o.Build, "build", false, "Compose: run every build, even if its files are unchanged or its image could be pulled")
@@ -91,17 +91,20 @@ file's directory by default.` + exitCodes,
 		if err != nil {
 			return err
 		}
-		if *drafts || src.isCompose() {
+		if data.Merge = *merge; *drafts || src.isCompose() {
 			a, err := src.load(cmd.Context(), input, args[1:])
 			if err != nil {
 				return err
 			}
 			return run(func(in *invocation, _ []string) error { return in.applyApp(a, o, data) })(cmd, args)
 		}
-		if len(args) > 1 || slices.ContainsFunc([]string{"name", "profile", "env-file", "allow-unset", "pull", "build", "no-build", "remove-orphans", "replace-data", "merge-data", "keep-data"}, f.Changed) {
+		if len(args) > 1 || slices.ContainsFunc([]string{"name", "profile", "env-file", "allow-unset", "pull", "build", "no-build", "remove-orphans", "replace-data", "keep-data"}, f.Changed) {
 			return errs.E(errs.Invalid, "", src.name, "a TOML file takes neither further files nor the flags for Compose")
 		}
 		items, err := parseItems(src.name, src.dir, bytes.NewReader(src.text))
+		if err == nil {
+			err = assignMerges(items, data.Merge)
+		}
 		if err != nil {
 			return err
 		}
@@ -114,6 +117,23 @@ file's directory by default.` + exitCodes,
 func isPullPolicy(arg string) bool {
 	_, err := os.Lstat(arg)
 	return err != nil && slices.Contains([]string{"always", "missing", "never"}, arg)
+}
+
+// assignMerges gives each value of --merge-data to the services that mount it.
+func assignMerges(items []item, paths []string) error {
+	var assigned []string
+	for _, it := range items {
+		if s, ok := it.(*serviceItem); ok {
+			s.merge = appfiles.SelectMounted(s.dir, s.mounts, paths)
+			assigned = append(assigned, s.merge...)
+		}
+	}
+	for _, path := range paths {
+		if !slices.Contains(assigned, path) {
+			return errs.E(errs.Invalid, "", "--merge-data", "no service of the file mounts %q", path)
+		}
+	}
+	return nil
 }
 
 func (in *invocation) applyAll(items []item, dryRun bool) error {
@@ -178,6 +198,7 @@ type serviceItem struct {
 
 	dir    string
 	mounts []string // as written
+	merge  []string // those values of --merge-data that it mounts
 }
 
 func parseService(table value, dir string) *serviceItem {
@@ -210,7 +231,7 @@ func parseService(table value, dir string) *serviceItem {
 		},
 	}))
 	table.check(completeDir(spec, dir))
-	return &serviceItem{table, req, dir, spec.Mounts}
+	return &serviceItem{table, req, dir, spec.Mounts, nil}
 }
 
 func (s *serviceItem) plan(in *invocation, dryRun bool) error {
@@ -219,7 +240,7 @@ func (s *serviceItem) plan(in *invocation, dryRun bool) error {
 			return err
 		}
 	}
-	if _, err := appfiles.Place(in.ctx, in.daemon, appfiles.Project{Dir: s.dir}, []*api.ServiceSpec{s.req.Spec}, true); err != nil {
+	if err := in.placeMounts(s.req.Spec, s.dir, s.merge, true); err != nil {
 		return err
 	}
 	s.req.DryRun = true
@@ -237,10 +258,10 @@ func (s *serviceItem) plan(in *invocation, dryRun bool) error {
 
 func (s *serviceItem) apply(in *invocation) error {
 	s.req.DryRun, s.req.Spec.Mounts = false, s.mounts
-	if err := in.placeMounts(s.req.Spec, s.dir); err != nil {
+	if err := in.placeMounts(s.req.Spec, s.dir, s.merge, false); err != nil {
 		return err
 	}
-	return in.put(s.req)
+	return in.put(s.req, nil)
 }
 
 func (in *invocation) printPlan(what string, created bool, differences []string) {

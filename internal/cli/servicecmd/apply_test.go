@@ -103,3 +103,20 @@ func TestLinesOfTwoJobsStayApart(t *testing.T) {
 		t.Errorf("got %q", &out)
 	}
 }
+
+func TestMergeDataReachesTheServicesThatMountIt(t *testing.T) {
+	const text = "[service.a]\nimage = 'x'\nmounts = ['./conf:/conf']\n[service.b]\nimage = 'x'\nmounts = ['./src:/src', 'conf:/conf']"
+	items, err := parseItems("f", t.TempDir(), strings.NewReader(text))
+	if err == nil {
+		err = assignMerges(items, []string{"conf/"})
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	if a, b := items[0].(*serviceItem).merge, items[1].(*serviceItem).merge; len(a) != 1 || len(b) != 0 {
+		t.Errorf("a merges %q, and b %q", a, b)
+	}
+	if err := assignMerges(items, []string{"./cnof"}); err == nil {
+		t.Error("a path that nothing mounts was accepted")
+	}
+}

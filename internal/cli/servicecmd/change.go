@@ -21,13 +21,13 @@ listen on. The command must stay in the foreground. A service that fails remains
 		Example: `  unum service create web --replicas 2 --port 8080:8000 --health / --dir /unum/www -- python3 -m http.server 8000
   sudo unum service create db --user postgres --port 5432 -- /unum/shop/start-db`}
 	replicas := cmd.Flags().Uint32("replicas", 1, "number of replicas")
-	flags := newSpecFlags(cmd, false)
+	flags, merge := newSpecFlags(cmd, false), mergeFlag(cmd)
 	cmd.RunE = run(func(in *invocation, args []string) error {
 		spec := new(api.ServiceSpec)
 		if err := flags.apply(spec, args); err != nil {
 			return err
 		}
-		return in.put(&api.PutServiceRequest{Name: args[0], Mode: api.PutServiceRequest_CREATE, Replicas: *replicas, Spec: spec})
+		return in.put(&api.PutServiceRequest{Name: args[0], Mode: api.PutServiceRequest_CREATE, Replicas: *replicas, Spec: spec}, *merge)
 	})
 	return waiting(cmd)
 }
@@ -42,7 +42,7 @@ Settings that are not given stay as they are, so without flags this restarts the
 after its program or a secret has changed. --port, --mount, --secret and --label replace the whole list, and an
 empty value removes a setting.` + exitCodes,
 		Example: "  unum service update web -- ./server-2.0\n  unum service update web -e LOG=debug\n  unum service update web"}
-	flags := newSpecFlags(cmd, true)
+	flags, merge := newSpecFlags(cmd, true), mergeFlag(cmd)
 	cmd.RunE = run(func(in *invocation, args []string) error {
 		s, err := in.get(args[0], false)
 		if err == nil {
@@ -51,7 +51,7 @@ empty value removes a setting.` + exitCodes,
 		if err != nil {
 			return err
 		}
-		return in.put(&api.PutServiceRequest{Name: s.Name, Mode: api.PutServiceRequest_UPDATE, Spec: s.Spec, FromVersion: s.Version})
+		return in.put(&api.PutServiceRequest{Name: s.Name, Mode: api.PutServiceRequest_UPDATE, Spec: s.Spec, FromVersion: s.Version}, *merge)
 	})
 	return waiting(cmd)
 }
@@ -60,7 +60,7 @@ func (in *invocation) resolve(req *api.PutServiceRequest) error {
 	return app.Local{}.Resolve(in.ctx, req)
 }
 
-func (in *invocation) put(req *api.PutServiceRequest) error {
+func (in *invocation) put(req *api.PutServiceRequest, merge []string) error {
 	if err := RequireSpec(in.ctx, in.daemon, req.Spec); err != nil {
 		return err
 	}
@@ -69,7 +69,7 @@ func (in *invocation) put(req *api.PutServiceRequest) error {
 			return err
 		}
 	}
-	if err := in.placeMounts(req.Spec, "."); err != nil {
+	if err := in.placeMounts(req.Spec, ".", merge, false); err != nil {
 		return err
 	}
 	change, err := in.daemon.Services.Put(in.ctx, req)

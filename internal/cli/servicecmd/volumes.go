@@ -12,10 +12,18 @@ import (
 	"github.com/unum-os/unum/internal/service/appfiles"
 )
 
-// placeMounts replaces relative paths, which start from dir.
-func (in *invocation) placeMounts(spec *api.ServiceSpec, dir string) error {
-	remarks, err := appfiles.Place(in.ctx, in.daemon, appfiles.Project{Dir: dir}, []*api.ServiceSpec{spec}, false)
-	in.remark(remarks)
+// mergeFlag adds the flag --merge-data.
+func mergeFlag(cmd *cobra.Command) *[]string {
+	return cmd.Flags().StringArray("merge-data", nil, "copy your new and changed files in the mounted relative `PATH`, although a container has written there; repeatable")
+}
+
+// placeMounts replaces relative paths, which start from dir. merge are the values of --merge-data.
+func (in *invocation) placeMounts(spec *api.ServiceSpec, dir string, merge []string, dryRun bool) error {
+	project := appfiles.Project{Dir: dir, Choice: &appfiles.Choice{Merge: merge, MergeOnly: true}}
+	remarks, err := appfiles.Place(in.ctx, in.daemon, project, []*api.ServiceSpec{spec}, dryRun)
+	if !dryRun {
+		in.remark(remarks)
+	}
 	return err
 }
 

@@ -7,8 +7,9 @@
 // Invariants:
 //   - A file that the application has changed is never replaced. If the user has changed it too, nothing is copied.
 //     Only a Choice replaces a whole path, and the earlier copy is then renamed, not deleted.
-//   - A copy in which the application has written gets nothing but text files, in places that it has left alone,
+//   - A copy in which the application has written gets nothing but text files, in places where it keeps no data,
 //     unless a Choice merges that path.
+//   - The record calls a file copied only if it was. A change that a Choice has skipped has a line of another kind.
 //   - Files are deleted only from paths that are mounted read-only.
 //
 // Failures: each file is replaced by a rename, and an interrupted copy continues at the next apply.

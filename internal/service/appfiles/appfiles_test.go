@@ -2,6 +2,7 @@ package appfiles
 
 import (
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -92,13 +93,16 @@ func TestLinkToAnotherPlaceIsNotCopied(t *testing.T) {
 }
 
 func FuzzRecord(f *testing.F) {
-	const golden = `"a b" "link c" 1 2 644` + "\n" + `"../a" "" 0 0 0`
-	if got := parseRecord(strings.NewReader(golden)); len(got) != 1 || got["a b"] != (state{"link c", 1, 2, 0o644}) {
-		f.Error(got)
+	const golden = `"a b" "link c" 1 2 644` + "\n" + `"../a" "" 0 0 0` + "\n" + `skipped "a b" "d" 3 4 600`
+	got, skipped := parseRecord(strings.NewReader(golden))
+	if len(got) != 1 || got["a b"] != (state{"link c", 1, 2, 0o644}) || len(skipped) != 1 || skipped["a b"] != (state{"d", 3, 4, 0o600}) {
+		f.Error(got, skipped)
 	}
 	f.Add(golden)
 	f.Fuzz(func(t *testing.T, text string) {
-		for name := range parseRecord(strings.NewReader(text)) {
+		copied, skipped := parseRecord(strings.NewReader(text))
+		maps.Copy(copied, skipped)
+		for name := range copied {
 			if !filepath.IsLocal(name) {
 				t.Error(name)
 			}

@@ -14,6 +14,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 	"time"
 
@@ -27,11 +28,13 @@ import (
 const (
 	recordName = ".unum-copied"
 	recordLine = "%q %q %d %d %o\n"
+	// skippedPrefix begins the line of a change that was not copied. Release 0.4 ignores such a line as damaged.
+	skippedPrefix = "skipped "
 )
 
 // update brings the volume at dir up to date.
 func update(ctx context.Context, project Project, dir string, sources map[string]*source, dryRun bool) (_ []string, err error) {
-	p := &plan{dir: dir, sources: sources, copied: map[string]state{}}
+	p := &plan{dir: dir, sources: sources, copied: map[string]state{}, skipped: map[string]state{}}
 	if !dryRun {
 		if err := os.MkdirAll(dir, 0o755); err != nil {
 			return nil, err
@@ -56,7 +59,7 @@ func update(ctx context.Context, project Project, dir string, sources map[string
 			return nil, err
 		}
 	}
-	if p.last = maps.Clone(p.copied); project.Choice != nil {
+	if p.last = maps.Clone(p.copied); project.Choice != nil && !project.Choice.MergeOnly {
 		if err := p.checkResets(ctx, project); err != nil {
 			return nil, err
 		}
@@ -71,6 +74,7 @@ func update(ctx context.Context, project Project, dir string, sources map[string
 			return nil, err
 		}
 		p.steps = append(p.steps[:planned], steps...)
+		p.setRevision(top)
 	}
 	p.remarks = append(p.remarks, "relative paths are kept in "+dir+": your edits are copied there, but what the application writes is not copied back")
 	if dryRun {
@@ -108,27 +112,36 @@ func (p *plan) readRecord() error {
 	if err != nil {
 		return err
 	}
-	p.copied, p.recordTime = parseRecord(f), info.ModTime()
+	p.copied, p.skipped = parseRecord(f)
+	p.recordTime = info.ModTime()
 	return nil
 }
 
 // parseRecord skips damaged lines. A file without a line is never replaced.
-func parseRecord(r io.Reader) map[string]state {
-	copied := map[string]state{}
+func parseRecord(r io.Reader) (copied, skipped map[string]state) {
+	copied, skipped = map[string]state{}, map[string]state{}
 	for lines := bufio.NewScanner(r); lines.Scan(); {
 		var name string
 		var s state
-		if _, err := fmt.Sscanf(lines.Text(), recordLine, &name, &s.Sum, &s.Size, &s.Time, &s.Mode); err == nil && filepath.IsLocal(name) {
-			copied[name] = s
+		into := copied
+		line, isSkipped := strings.CutPrefix(lines.Text(), skippedPrefix)
+		if isSkipped {
+			into = skipped
+		}
+		if _, err := fmt.Sscanf(line, recordLine, &name, &s.Sum, &s.Size, &s.Time, &s.Mode); err == nil && filepath.IsLocal(name) {
+			into[name] = s
 		}
 	}
-	return copied
+	return copied, skipped
 }
 
 func (p *plan) writeRecord(record map[string]state, at time.Time) error {
 	var b bytes.Buffer
 	for name, s := range record {
 		fmt.Fprintf(&b, recordLine, name, s.Sum, s.Size, s.Time, uint32(s.Mode))
+	}
+	for name, s := range p.skipped {
+		fmt.Fprintf(&b, skippedPrefix+recordLine, name, s.Sum, s.Size, s.Time, uint32(s.Mode))
 	}
 	stamp := unix.NsecToTimespec(at.UnixNano())
 	return p.replace(p.top, recordName, func(tmp string) error {

@@ -7,10 +7,13 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
+	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/job/rootfs/mounts"
@@ -21,6 +24,11 @@ import (
 
 // checkMerge returns those of a source's steps that are to be carried out, or refuses them all.
 func (p *plan) checkMerge(ctx context.Context, project Project, top string, steps []step) ([]step, error) {
+	steps = p.skipAgain(top, steps)
+	if slices.Contains(p.kept, top) {
+		p.skip(steps...)
+		return nil, nil
+	}
 	var objection error
 	if i := slices.IndexFunc(steps, func(s step) bool { return s.conflict != nil }); i >= 0 {
 		objection = steps[i].conflict
@@ -36,14 +44,18 @@ func (p *plan) checkMerge(ctx context.Context, project Project, top string, step
 		}
 		if project.Choice != nil {
 			remedy = "--merge-data " + project.relativePath(p.sources[top]) + " to add your files to that data, unless they are a backup"
+			if slices.ContainsFunc(slices.Collect(maps.Keys(p.skipped)), func(name string) bool { return p.sourceOf(name) == top }) {
+				remedy += " (this includes those that you have skipped before)"
+			}
 		}
 	}
 	switch {
 	case objection == nil:
 		return steps, nil
-	case project.Choice == nil:
+	case project.Choice == nil, project.Choice.MergeOnly:
 	case project.Choice.Keep:
 		p.remarks = append(p.remarks, fmt.Sprintf("your changes in %s are not copied: %v", p.sources[top].local, objection))
+		p.skip(steps...)
 		return nil, nil
 	default:
 		remedy += "; --replace-data " + project.relativePath(p.sources[top]) +
@@ -52,55 +64,113 @@ func (p *plan) checkMerge(ctx context.Context, project Project, top string, step
 	return nil, errs.E(errs.Exists, "", "", "%v, so nothing was copied", objection).WithRemedy("%s", remedy)
 }
 
+// skip takes steps back from the next record, and notes them so that later applies do not ask again.
+func (p *plan) skip(steps ...step) {
+	for _, s := range steps {
+		p.skipped[s.name] = p.copied[s.name]
+		if p.copied[s.name] = s.was; s.was.Sum == missing {
+			delete(p.copied, s.name)
+		}
+	}
+}
+
+// skipAgain returns a source's steps without those that an earlier apply has skipped, unless the source is merged now.
+// It forgets the skipped changes that no longer exist.
+func (p *plan) skipAgain(top string, steps []step) (rest []step) {
+	var again []step
+	for _, s := range steps {
+		now := p.copied[s.name]
+		if then, ok := p.skipped[s.name]; ok && then.Sum == now.Sum && then.Mode == now.Mode && !slices.Contains(p.merged, top) {
+			again = append(again, s)
+		} else {
+			rest = append(rest, s)
+		}
+	}
+	maps.DeleteFunc(p.skipped, func(name string, _ state) bool { return p.sourceOf(name) == top })
+	p.skip(again...)
+	return rest
+}
+
 // findMixture returns a local file that is not configuration, and a name that the application has written in the copy of
 // the same source. Both are empty unless both exist.
 func (p *plan) findMixture(ctx context.Context, top string, steps []step) (foreign, written string, err error) {
 	if !p.exists(top) {
 		return "", "", nil
 	}
-	untouched := map[string]bool{}
+	checked := map[string]bool{} // the names that have no data of the application
 	for _, s := range steps {
 		if s.local == "" || s.modeOnly || p.copied[s.name].Sum == directory {
 			continue
 		}
-		// An edit concerns its file, and an addition the directory that receives it.
-		changed := s.name
-		for p.last[changed].Sum == missing && changed != top && !p.exists(changed) {
-			changed = filepath.Dir(changed)
-		}
-		if _, known := untouched[changed]; !known && p.last[changed].Sum != missing {
-			if written, err = p.findWrite(ctx, top, changed); err != nil {
+		if written == "" {
+			if written, err = p.findWrite(ctx, top, top, nil); written == "" {
 				return "", "", err
 			}
-			untouched[changed] = written == ""
 		}
-		if untouched[top] {
-			break
-		} else if untouched[changed] && isText(s.local) {
-			continue
+		if !isText(s.local) {
+			return s.local, written, nil
 		}
-		if written, err = p.findWrite(ctx, top, top); written == "" {
-			return "", "", err
+		// An edit concerns its file, and an addition the directory that receives it.
+		changed, ignore := s.name, ignorer(nil)
+		if p.last[changed].Sum == missing {
+			for ignore = p.ignoreIncidental(top); p.last[changed].Sum == missing && changed != top && !p.exists(changed); {
+				changed = filepath.Dir(changed)
+			}
+			if p.last[changed].Sum == missing { // the application has made that directory for something
+				changed = top
+			}
 		}
-		return s.local, written, err
+		if !checked[changed] {
+			if data, err := p.findWrite(ctx, top, changed, ignore); data != "" || err != nil {
+				return s.local, data, err
+			}
+			checked[changed] = true
+		}
 	}
 	return "", "", nil
 }
 
+// ignorer reports whether a file, or a directory with all its content, does not count as the application's data.
+type ignorer func(name string, e fs.DirEntry) bool
+
+// ignoreIncidental ignores what an added text file is unlikely to be a part of: a directory that only the application has,
+// such as a cache, and the files from the image, including the .conf files that its start script edits.
+func (p *plan) ignoreIncidental(top string) ignorer {
+	origin, err := p.volume.Lstat(originName)
+	return func(name string, e fs.DirEntry) bool {
+		if name == top || p.last[name].Sum != missing {
+			return false
+		} else if e.IsDir() {
+			rest, _ := filepath.Rel(top, name)
+			_, err := os.Lstat(filepath.Join(p.sources[top].local, rest))
+			return errors.Is(err, fs.ErrNotExist)
+		}
+		return filepath.Ext(name) == ".conf" || err == nil && isFromImage(e, origin.ModTime())
+	}
+}
+
+// isFromImage reports whether a file has arrived since the volume's first copy, with the earlier modification time that
+// only a copy from an image preserves.
+func isFromImage(e fs.DirEntry, firstCopy time.Time) bool {
+	info, err := e.Info()
+	return err == nil && info.ModTime().Before(firstCopy) && !time.Unix(info.Sys().(*syscall.Stat_t).Ctim.Unix()).Before(firstCopy)
+}
+
 // findWrite returns a file that the application has added, changed or deleted at or below a name in the copy of a source,
 // or "". What the user may not read counts as changed. What equals the local file does not, because an interrupted copy
-// leaves such files.
-func (p *plan) findWrite(ctx context.Context, top, below string) (found string, _ error) {
+// leaves such files. ignore may be nil.
+func (p *plan) findWrite(ctx context.Context, top, below string, ignore ignorer) (found string, _ error) {
 	err := fs.WalkDir(p.volume.FS(), below, func(name string, e fs.DirEntry, err error) error {
+		skip := err == nil && (name != top && p.sources[name] != nil || ignore != nil && ignore(name, e))
 		switch was := p.last[name]; {
 		case ctx.Err() != nil:
 			return ctx.Err()
 		case err != nil && !errors.Is(err, fs.ErrNotExist):
 		case err != nil, strings.HasPrefix(name, recordName), name == originName:
 			return nil
-		case name != top && p.sources[name] != nil && e.IsDir():
+		case skip && e.IsDir():
 			return fs.SkipDir
-		case name != top && p.sources[name] != nil, e.IsDir() && was.Sum == missing, !p.differs(name, was), !p.differs(name, p.copied[name]):
+		case skip, e.IsDir() && was.Sum == missing, !p.differs(name, was), !p.differs(name, p.copied[name]):
 			return nil
 		}
 		found = name

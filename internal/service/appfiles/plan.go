@@ -1,6 +1,7 @@
 package appfiles
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -87,6 +88,7 @@ type step struct {
 	name, local string
 	modeOnly    bool
 	conflict    error // why the step must not be carried out
+	was         state // the line in the record that the step replaces
 }
 
 // plan compares the local files, their copies, and the record of the last apply.
@@ -97,12 +99,13 @@ type plan struct {
 	sources map[string]*source
 	last    map[string]state // the record of the last apply, by name in the volume
 	copied  map[string]state // the next record
+	skipped map[string]state // the local changes that the user has chosen not to copy; a zero state is a deletion
 	steps   []step
 	remarks []string
 
 	recordTime  time.Time // of the last apply, by the clock of the user's machine
 	replaced    []string  // the names whose copies are set aside
-	kept        []string  // the sources whose local files are recorded, but not copied
+	kept        []string  // the sources whose changes are skipped
 	merged      []string  // the sources whose files may join the application's
 	asideSuffix string
 }
@@ -135,13 +138,14 @@ func (p *plan) sourceOf(name string) string {
 	return name
 }
 
-// add plans one source, and sets the revision of its mounts.
+// add plans one source.
 func (p *plan) add(ctx context.Context, top string) error {
 	s, exists := p.sources[top], p.exists(top)
 	if !exists {
 		for _, name := range p.recorded(top) {
 			delete(p.copied, name)
 		}
+		maps.DeleteFunc(p.skipped, func(name string, _ state) bool { return p.sourceOf(name) == top })
 	}
 	seen := map[string]bool{}
 	err := filepath.WalkDir(s.local, func(local string, e fs.DirEntry, err error) error {
@@ -155,7 +159,7 @@ func (p *plan) add(ctx context.Context, top string) error {
 			return errs.E(errs.NotSupported, "", local, "it cannot be copied; mount it by its absolute path")
 		case name == top || p.sources[name] == nil && name != recordName && name != originName:
 			seen[name] = true
-			return p.compare(name, local, slices.Contains(p.kept, top))
+			return p.compare(name, local)
 		case e.IsDir():
 			return fs.SkipDir
 		}
@@ -167,33 +171,39 @@ func (p *plan) add(ctx context.Context, top string) error {
 	if err == nil && len(seen) > 1 { // an empty directory may be a disk that is not mounted
 		err = p.removeUnseen(top, seen)
 	}
+	return err
+}
+
+// setRevision marks the mounts of a source with what has been copied, so that a change restarts their services.
+func (p *plan) setRevision(top string) {
 	sum := sha256.New()
 	for _, name := range p.recorded(top) {
 		fmt.Fprintln(sum, name, p.copied[name].Sum, p.copied[name].Mode)
 	}
-	for _, m := range s.mounts {
+	for _, m := range p.sources[top].mounts {
 		m.Revision = fmt.Sprintf("%.6x", sum.Sum(nil))
 	}
-	return err
 }
 
-// compare records a local file and, unless keep is set, plans to copy its changes.
-func (p *plan) compare(name, local string, keep bool) error {
+// compare records a local file and plans to copy its changes.
+func (p *plan) compare(name, local string) error {
 	was := p.copied[name]
-	now, err := describe(machine{}, local, was)
+	now, err := describe(machine{}, local, cmp.Or(p.skipped[name], was))
 	if err != nil || now.Sum == special || now.Sum == missing {
 		return err
 	}
-	if p.copied[name] = now; keep {
-		return nil
-	}
+	p.copied[name] = now
 	if now.Sum == was.Sum {
 		if now.Mode != was.Mode && p.exists(name) {
-			p.steps = append(p.steps, step{name: name, local: local, modeOnly: true})
+			p.steps = append(p.steps, step{name: name, local: local, modeOnly: true, was: was})
 		}
 		return nil
 	}
-	s := step{name: name, local: local}
+	s := step{name: name, local: local, was: was}
+	if now == p.skipped[name] && now.Size > alwaysRead && !slices.Contains(p.merged, p.sourceOf(name)) { // its copy need not be read
+		p.steps = append(p.steps, s)
+		return nil
+	}
 	switch there, err := p.describeCopy(name); {
 	case errors.Is(err, fs.ErrPermission):
 		s.conflict = fmt.Errorf("%s has changed, and you may not read the application's %s", local, filepath.Join(p.dir, name))
@@ -225,7 +235,7 @@ func (p *plan) removeUnseen(top string, seen map[string]bool) error {
 			kept = append(kept, name)
 		} else {
 			delete(p.copied, name)
-			p.steps = append(p.steps, step{name: name})
+			p.steps = append(p.steps, step{name: name, was: was})
 		}
 	}
 	if len(kept) > 0 {

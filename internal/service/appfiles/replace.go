@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/job/rootfs/mounts"
 	"github.com/unum-os/unum/internal/sys/beneath"
 )
@@ -24,6 +25,30 @@ type Choice struct {
 	Replace []string  // as in the Compose file; the local files take the place of their copies
 	Merge   []string  // likewise; the changed local files are copied, although the application has written there
 	Keep    bool      // the other copies stay as they are, where the local files would need a decision
+
+	MergeOnly bool // the command offers neither Replace nor Keep
+}
+
+// SelectMounted returns those paths that name the source of one of some mounts. Relative ones start from dir.
+func SelectMounted(dir string, texts, paths []string) []string {
+	list, _ := mounts.ParseAll(texts) // Place reports it
+	return slices.DeleteFunc(slices.Clone(paths), func(path string) bool {
+		return !slices.ContainsFunc(list, func(m jobstate.Mount) bool {
+			return m.Kind == jobstate.BindMount && locate(dir, m.Source) == locate(dir, path)
+		})
+	})
+}
+
+// locate returns the absolute form of a path that starts from dir, without symbolic links if it exists.
+func locate(dir, path string) string {
+	if !filepath.IsAbs(path) {
+		dir, _ = resolve(dir) // Place reports it
+		path = filepath.Join(dir, path)
+	}
+	if target, err := filepath.EvalSymlinks(path); err == nil {
+		return target
+	}
+	return filepath.Clean(path)
 }
 
 // checkNoPathChosen is for a project that copies nothing.
@@ -48,16 +73,9 @@ func (p Project) relativePath(s *source) string {
 // namesOf returns the names in the volume of the paths that a flag has given.
 func (p Project) namesOf(flag string, paths []string, sources map[string]*source) (names []string, _ error) {
 	for _, path := range paths {
-		local := path
-		if !filepath.IsAbs(path) {
-			local = filepath.Join(p.Dir, path)
-		}
-		if target, err := filepath.EvalSymlinks(local); err == nil {
-			local = target
-		}
-		found := len(names)
+		local, found := locate(p.Dir, path), len(names)
 		for name, s := range sources {
-			if s.local == filepath.Clean(local) {
+			if s.local == local {
 				names = append(names, name)
 			}
 		}
@@ -90,7 +108,9 @@ func (p *plan) planReplacements(project Project) error {
 				p.sources[name].local, filepath.Join(p.dir, name)+p.asideSuffix))
 		}
 	}
-	maps.DeleteFunc(p.copied, func(name string, _ state) bool { return p.replaces(name) })
+	for _, record := range []map[string]state{p.copied, p.skipped} {
+		maps.DeleteFunc(record, func(name string, _ state) bool { return p.replaces(name) })
+	}
 	return nil
 }
 
@@ -166,7 +186,7 @@ func (p *plan) checkResets(ctx context.Context, project Project) error {
 		if reset == "" && !project.Idle {
 			continue
 		}
-		written, err := p.findWrite(ctx, top, top)
+		written, err := p.findWrite(ctx, top, top, nil)
 		if err != nil {
 			return err
 		}
@@ -209,6 +229,11 @@ const (
 // match the record, so only its change time reveals it.
 func (p *plan) findReset(top string) string {
 	local, names := p.sources[top].local, p.recorded(top)
+	for name := range p.skipped {
+		if _, recorded := p.copied[name]; !recorded && p.sourceOf(name) == top {
+			names = append(names, name)
+		}
+	}
 	if len(names) == 0 {
 		return ""
 	}
@@ -216,7 +241,7 @@ func (p *plan) findReset(top string) string {
 	left := 0
 	for _, name := range names {
 		rest, _ := filepath.Rel(top, name)
-		path, was := filepath.Join(local, rest), p.copied[name]
+		path, was := filepath.Join(local, rest), cmp.Or(p.skipped[name], p.copied[name])
 		var st unix.Statx_t
 		if unix.Statx(unix.AT_FDCWD, path, unix.AT_SYMLINK_NOFOLLOW, unix.STATX_CTIME|unix.STATX_BTIME, &st) != nil {
 			continue // the comparison reports any error but a missing file

@@ -72,6 +72,9 @@ func TestResetData(t *testing.T) {
 			}
 			if c.then == unmerged {
 				sh(t, unmerged)
+				if _, err := apply(Choice{Merge: []string{"data"}}, false); !strings.Contains(fmt.Sprint(err), "have changed") {
+					t.Errorf("merging the skipped files: %v", err)
+				}
 			}
 		})
 	}
