@@ -84,6 +84,7 @@ func windDown(ctx, run context.Context, n *node.Node, log *slog.Logger, replace 
 		}
 	}
 	restart := func() {
+		n.KeepClientCommands()
 		handOver(n.HandOverForRestart, 0)
 		moveJobs("the daemon of that node was restarted")
 	}

@@ -29,8 +29,9 @@ import (
 // clientParts are the file system of a client node. They outlast a login; the trees of one user are a usermount.Stack.
 type clientParts struct {
 	*memberParts
-	user *usermount.Service // nil unless this is a client node
-	lost *lostfound.Store
+	user  *usermount.Service // nil unless this is a client node
+	lost  *lostfound.Store
+	relay *relay.Client // nil unless this is a client node
 
 	tellUser func(localUID uint32, text string)
 }
@@ -150,10 +151,11 @@ func (c *clientParts) checkSent() error {
 
 // openRelay makes a client node pass its users' job requests to a server node.
 func (c *clientParts) openRelay() {
-	relay.NewClient(relay.ClientConfig{
+	c.relay = relay.NewClient(relay.ClientConfig{
 		Self: c.id, Dial: c.ep.Dial, Homes: c.homes, Login: c.callers.Principal, BeforeJob: c.beforeJob,
 		Patience: c.catalog.Patience, IsMember: func(p ids.Node) bool { return slices.Contains(c.catalog.StorageNodes(), p) },
-	}).Register(c.ctl, c.calls)
+	})
+	c.relay.Register(c.ctl, c.calls)
 }
 
 // beforeJob sends a client's changes to the cluster, because a job may need them after the client has gone.

@@ -33,6 +33,13 @@ func (n *Node) KillJobs(why string) {
 	}
 }
 
+// KeepClientCommands has a client node leave its attached commands to the next daemon. It hands over nothing else.
+func (n *Node) KeepClientCommands() {
+	if n.client.relay != nil {
+		n.client.relay.ExpectRestart()
+	}
+}
+
 // HandOver prepares the cluster for this node's absence, and flushes all changes, including those in memory mappings.
 // If it succeeds, the process may exit as if killed, and the next daemon takes over the mount, the jobs and any later changes.
 func (n *Node) HandOver() error { return n.handOver(false) }

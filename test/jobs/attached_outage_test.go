@@ -85,6 +85,8 @@ func TestClientCommandRidesOutOutages(t *testing.T) {
 		c.Lab("restart", n)
 		flows("a restart of " + n)
 	}
+	c.Lab("restart", "--planned", "n3")
+	flows("a planned restart of the client")
 	c.Must("n3", "touch /run/go")
 	for _, w := range streams {
 		w.ends("0", "7")

@@ -67,7 +67,7 @@ func (a *attached) run(ctx context.Context) (ev jobapi.Event, err error) {
 			break
 		}
 	}
-	if a.ask.Again != nil && a.patience() > 0 {
+	if a.ask.Again != nil && a.patience() > 0 && !a.c.leavesCommand(ctx) {
 		a.abandon(context.WithoutCancel(ctx))
 	}
 	if !errors.As(err, new(notSent)) && jobapi.Transient(err) && (a.ask.Again != nil || !a.ask.Patient) {

@@ -53,14 +53,31 @@ type ClientConfig struct {
 type Client struct {
 	cfg        ClientConfig
 	abandoning atomic.Int32 // jobs whose home has yet to learn that their caller has gone
+	restarting atomic.Bool  // see ExpectRestart
 }
 
 // NewClient returns a Client.
 func NewClient(cfg ClientConfig) *Client { return &Client{cfg: cfg} }
 
+// ExpectRestart says that this daemon is about to end, and that another follows. Attached commands then stay as after a
+// crash, so that their callers can reattach. The jobs of callers that end meanwhile run until their patience ends.
+func (c *Client) ExpectRestart() { c.restarting.Store(true) }
+
+// leavesCommand reports whether the command of a request stays for the next daemon.
+func (c *Client) leavesCommand(ctx context.Context) bool {
+	return ctx.Err() != nil && c.restarting.Load()
+}
+
 // Register adds the relayed requests to the control socket and its API.
 func (c *Client) Register(s *socket.Server, calls *api.Server) {
-	run := home.RunHandler(c.check, c.run)
+	serve := home.RunHandler(c.check, c.run)
+	run := func(ctx context.Context, caller *socket.Conn, req []byte) error {
+		err := serve(ctx, caller, req)
+		if err == nil && c.leavesCommand(ctx) { // the caller would take an answer without an exit for a malformed one
+			err = errs.E(errs.Unavailable, "", "", "the daemon is restarting")
+		}
+		return err
+	}
 	s.Handle(jobapi.Verb, run)
 	s.Handle(jobapi.VerbLimited, run)
 	s.Handle(jobapi.VerbImages, func(ctx context.Context, caller *socket.Conn, _ []byte) error {
@@ -239,7 +256,9 @@ func (c *Client) run(ctx context.Context, caller socket.Cred, a *jobapi.Ask, set
 		ev, err = c.detach(ctx, caller, a)
 	} else {
 		job := &attached{c: c, caller: caller, ask: a, set: set, tells: tells, tell: tell, launcher: home.NewLauncher(a, caller)}
-		ev, err = job.run(ctx)
+		if ev, err = job.run(ctx); err != nil && c.leavesCommand(ctx) {
+			return
+		}
 	}
 	if err != nil {
 		ev.Ended, ev.Code, ev.Text = true, jobapi.CodeFailed, err.Error()
