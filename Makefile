@@ -100,7 +100,7 @@ lint:
 	$(GO) vet -tags=grpcnotrace ./cmd/unum
 	$(GO) run honnef.co/go/tools/cmd/staticcheck@v0.8.2 ./...
 	shellcheck $(SCRIPTS)
-	$(GO) run github.com/rhysd/actionlint/cmd/actionlint@v1.7.7
+	$(GO) run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
 	/usr/bin/mypy --strict --cache-dir /dev/null examples bench/*/*.py test/testdata/oidc
 	scripts/lint-js
 

@@ -13,7 +13,7 @@ jobs:
     steps:
       - name: Install what the checkout and make need
         run: apt-get update -q && apt-get install -q -y --no-install-recommends ca-certificates git make
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # make release refuses a shallow clone
           persist-credentials: false
@@ -22,7 +22,7 @@ jobs:
       - name: Check that the tag names this version
         run: test "$GITHUB_REF_NAME" = "v$(scripts/version)"
       - run: make release
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: release
           path: bin/release
@@ -34,7 +34,7 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           name: release
       - name: Draft the release, for a maintainer to publish

@@ -3,7 +3,6 @@ package webdav
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"encoding/xml"
 	"errors"
 	"fmt"
@@ -13,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"uuid"
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/gateway/sharefs"
@@ -90,12 +90,7 @@ func (q *request) requestedLock(body []byte) (*lock, error) {
 }
 
 // newToken returns a URI with a random UUID.
-func newToken() string {
-	var b lockID
-	rand.Read(b[:])
-	b[6], b[8] = b[6]&0x0f|0x40, b[8]&0x3f|0x80
-	return b.token()
-}
+func newToken() string { return lockID(uuid.NewV4()).token() }
 
 // expiry returns when a lock ends that is granted now. The client's Timeout is only a wish.
 func (q *request) expiry() int64 {

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"sync/atomic"
+	"uuid"
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
@@ -39,9 +40,7 @@ type lockID [16]byte
 
 const tokenScheme = "opaquelocktoken:"
 
-func (id lockID) token() string {
-	return fmt.Sprintf("%s%x-%x-%x-%x-%x", tokenScheme, id[:4], id[4:6], id[6:8], id[8:10], id[10:])
-}
+func (id lockID) token() string { return tokenScheme + uuid.UUID(id).String() }
 
 // idOf undoes lockID.token.
 func idOf(token string) (id lockID) {

@@ -26,12 +26,12 @@ const user = h("input", { name: "user", "aria-label": "User", placeholder: "User
 /** @type {WebSocket | undefined} */
 let socket;
 
-/** @param {WebSocket | undefined} to @param {string | Uint8Array} message */
+/** @param {WebSocket | undefined} to @param {string | Uint8Array<ArrayBuffer>} message */
 function send(to, message) {
   if (to?.readyState === WebSocket.OPEN) to.send(message);
 }
 
-/** @param {Uint8Array} data */
+/** @param {Uint8Array<ArrayBuffer>} data */
 function sendInput(data) {
   if (data.length > maxPaste) {
     inform("Nothing was pasted", notice("error", `a terminal takes at most ${bytes(maxPaste)} at once`, "upload a file on the Files page"));
