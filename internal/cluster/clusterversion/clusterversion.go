@@ -75,6 +75,8 @@ var (
 	OneOffContainers = declare("one-off-containers", Release05, "running a one-off container of a service")
 	// PageChecksums: 0.4 refuses the segments whose records have them.
 	PageChecksums = declare("page-checksums", Release05, "storing a checksum for each page of a block")
+	// ShardCompressor: 0.4 compresses a block to other bytes, and would leave a stripe of both kinds undecodable.
+	ShardCompressor = declare("shard-compressor", Release05, "converting the blocks of compressed volumes to stripes")
 	// EngineAPI: 0.4 would start such a container without the socket, and erase the labels when it changes a service.
 	EngineAPI = declare("engine-api", Release05, "giving containers Docker's socket and labels")
 )

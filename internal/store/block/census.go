@@ -32,6 +32,8 @@ type holdings struct {
 	pieces []piece
 	size   uint32 // of a copy
 	doubt  error  // why a node that seems alive gave no answer
+
+	allAsked bool // no node of the table seemed dead
 }
 
 // count returns the number of copies, for form 0, or of different shards.
@@ -82,6 +84,10 @@ func (ce *census) ask(ctx context.Context, names []ids.BlockName) (all []holding
 // askWith does not ask the nodes for which failed has a timeout or a lost connection.
 func (ce *census) askWith(ctx context.Context, q censusQuery, names []ids.BlockName, failed map[ids.Node]error) (all []holdings, hasSpace map[ids.Node]bool) {
 	all, hasSpace = make([]holdings, len(names)), map[ids.Node]bool{}
+	allAsked := ce.reachesAll(ce.cfg.Placement())
+	for i := range all {
+		all[i].allAsked = allAsked
+	}
 	likely := maxAsked + ce.cfg.Placement().Widest()
 	for _, first := range []bool{true, false} { // the other nodes are asked only about what seems lost
 		ask := map[ids.Node][]int{}

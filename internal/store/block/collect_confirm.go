@@ -71,7 +71,7 @@ func (gc *Collector) unconfirmedStripes(ctx context.Context, place *placement.Ma
 			}
 		}
 	}
-	sources, confirmed := make([]uint64, len(names)), make([]int, len(names))
+	sources, confirmed, mixed := make([]uint64, len(names)), make([]int, len(names)), make([]bool, len(names))
 	for _, n := range slices.Sorted(maps.Keys(ask)) {
 		for is := range slices.Chunk(ask[n], ReadAtOnce) {
 			ctx, cancel := context.WithTimeout(ctx, checkTime)
@@ -87,12 +87,15 @@ func (gc *Collector) unconfirmedStripes(ctx context.Context, place *placement.Ma
 					sources[i] = source
 					confirmed[i]++
 				default:
-					gc.log.Warn("keeping a block's copies because its shards have different payloads", "block", short(names[i]), "peer", n)
+					mixed[i] = true
 				}
 			}
 		}
 	}
 	for i, name := range names {
+		if mixed[i] {
+			gc.reconcileStripe(ctx, name, place.Stripe(v, name).Holders)
+		}
 		if confirmed[i] < place.Layout(v).Width() {
 			out = append(out, name)
 		}

@@ -12,8 +12,9 @@ import (
 // use it.
 type pieceMaker struct {
 	*env
-	local *localStore
-	find  func(context.Context, ids.BlockName, *[ids.MaxBlock]byte) (found, error) // reader.find
+	local  *localStore
+	reader *reader
+	census *census
 }
 
 // makeCopy fetches a block into the local store, if that has space. lost says that all nodes have answered, and that
@@ -22,7 +23,7 @@ func (pm *pieceMaker) makeCopy(ctx context.Context, of ids.Volume, name ids.Bloc
 	if pm.local.full() {
 		return false, errs.E(errs.NoSpace, "repair block", short(name), "the disk is full")
 	}
-	got, err := pm.find(ctx, name, nil)
+	got, err := pm.reader.find(ctx, name, nil)
 	if err != nil {
 		return errs.Has(err, errs.IO), err
 	}
@@ -32,9 +33,14 @@ func (pm *pieceMaker) makeCopy(ctx context.Context, of ids.Volume, name ids.Bloc
 // makeShard reads a block from wherever it is, stores this node's shard of it, and returns the shard's size.
 // lost is as in makeCopy.
 func (pm *pieceMaker) makeShard(ctx context.Context, v ids.Volume, name ids.BlockName, form erasure.Form) (size int, lost bool, err error) {
-	got, err := pm.find(ctx, name, nil)
+	got, err := pm.reader.find(ctx, name, nil)
 	if err != nil {
 		return 0, errs.Has(err, errs.IO), err
+	}
+	if form.Compresses() && got.payload.Form != form {
+		if got.payload, err = pm.storedPayload(ctx, name, form); err != nil {
+			return 0, false, err
+		}
 	}
 	size, err = pm.local.writeShard(v, name, form, got)
 	return size, false, err

@@ -83,7 +83,7 @@ func assemble(cfg Config) *Store {
 	reader := newReader(e, local, list, cache, tasks, activity)
 	writer := &writer{env: e, local: local, cache: cache, tasks: tasks, activity: activity, chains: newChains(e, tasks)}
 	census := &census{env: e, local: local, ledger: ledger, order: reader.order}
-	maker := &pieceMaker{env: e, local: local, find: reader.find}
+	maker := &pieceMaker{env: e, local: local, reader: reader, census: census}
 
 	converter := newConverter(e, local, ledger, list, schedule, census, maker, activity)
 	journals := newJournals(e, ledger, list, schedule, activity, converter.recordWritten)

@@ -2,9 +2,7 @@ package block
 
 import (
 	"bytes"
-	"cmp"
 	"context"
-	"slices"
 	"sync"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -42,7 +40,7 @@ func (ck *Checker) VerifyStripes(ctx context.Context, names []ids.BlockName) []V
 func (ck *Checker) verifyStripe(ctx context.Context, name ids.BlockName, h holdings) (v Verification) {
 	ctx, cancel := context.WithTimeout(ctx, checkTime)
 	defer cancel()
-	var corrected map[piece][]byte
+	var corrected map[piece]correction
 	corrected, v.Readable, v.Err = ck.compareShards(ctx, name, h)
 	for p := range corrected {
 		if _, err := ck.cfg.RPC.Call(ctx, p.node, methodRecompute, nameMsg{Name: name}, nil, nil); err != nil {
@@ -54,20 +52,17 @@ func (ck *Checker) verifyStripe(ctx context.Context, name ids.BlockName, h holdi
 	return v
 }
 
+// correction is the right content of a shard.
+type correction struct {
+	shard   []byte
+	foreign bool // the shard is not damaged, but made from another release's compression of the block
+}
+
 // compareShards restores a block, and returns the correct bytes of each shard that differs from them.
 // An error means that there may be more.
-func (ck *Checker) compareShards(ctx context.Context, name ids.BlockName, h holdings) (corrected map[piece][]byte, readable bool, err error) {
-	shards, err := ck.fetchShards(ctx, name, h)
-	var block []byte
-	g, payloads := gathering{}, map[erasure.Form]erasure.Payload{}
-	for _, s := range shards {
-		if _, decoded := payloads[s.Form]; decoded {
-			continue
-		}
-		if data, payload, ok := ck.reader.decode(g, name, s, nil); ok {
-			block, payloads[s.Form] = data, payload
-		}
-	}
+func (ck *Checker) compareShards(ctx context.Context, name ids.BlockName, h holdings) (corrected map[piece]correction, readable bool, err error) {
+	shards, err := ck.census.fetchShards(ctx, name, h)
+	block, payloads := ck.reader.decodeStripes(name, shards)
 	if len(payloads) == 0 {
 		got, failed := ck.reader.find(ctx, name, nil)
 		if errs.Has(failed, errs.IO) {
@@ -77,44 +72,23 @@ func (ck *Checker) compareShards(ctx context.Context, name ids.BlockName, h hold
 		}
 		block = got.data
 	}
-	corrected = map[piece][]byte{}
+	corrected = map[piece]correction{}
+	sawAll := h.allAsked && err == nil
 	for p, s := range shards {
 		payload, decoded := payloads[s.Form]
 		if !decoded {
-			if payload = erasure.NewPayload(s.Form, block); s.Form.Compresses() && payload.Source != s.Source {
-				continue // another build may have compressed it
-			}
+			payload = erasure.NewPayload(s.Form, block)
+		}
+		foreign := s.Form.Compresses() && payload.Source != s.Source
+		// Such a shard is useless only if no absent or future shards can complete its stripe.
+		if foreign && !decoded && !(sawAll && hasMixedPayloads(shards, s.Form)) {
+			continue
 		}
 		if want := payload.Shard(name, s.Row); payload.Source != s.Source || !bytes.HasSuffix(want, s.Data) {
-			corrected[p] = want
+			corrected[p] = correction{want, foreign}
 		}
 	}
 	return corrected, true, err
-}
-
-// fetchShards reads the shards that a census has found, except those that have been dropped since.
-func (ck *Checker) fetchShards(ctx context.Context, name ids.BlockName, h holdings) (all map[piece]erasure.Shard, failed error) {
-	failed = errs.Wrap(h.doubt, "count shards", short(name))
-	all = map[piece]erasure.Shard{}
-	var asked []ids.Node
-	for _, p := range h.pieces {
-		if p.Form == 0 || slices.Contains(asked, p.node) {
-			continue
-		}
-		asked = append(asked, p.node)
-		ctx, cancel := context.WithTimeout(ctx, ck.times.call)
-		b, err := ck.cfg.RPC.Call(ctx, p.node, MethodGet, nameMsg{Name: name, Shards: true}, nil, nil)
-		cancel()
-		var shards []erasure.Shard
-		if err == nil && len(b) > 0 {
-			shards, err = erasure.Parse(name, b)
-		}
-		failed = cmp.Or(failed, errs.Wrap(err, "get shard from", p.node.String()))
-		for _, s := range shards {
-			all[piece{p.node, erasure.Kind{Form: s.Form, Row: s.Row}}] = s
-		}
-	}
-	return all, failed
 }
 
 func (ck *Checker) serveRecompute(ctx context.Context, _ ids.Node, req, _ []byte) (any, []byte, error) {
@@ -127,18 +101,22 @@ func (ck *Checker) serveRecompute(ctx context.Context, _ ids.Node, req, _ []byte
 	if !readable && err == nil {
 		err = errs.E(errs.IO, "decode block", short(m.Name), "too few good shards")
 	}
-	for p, shard := range corrected {
+	for p, c := range corrected {
 		if p.node != ck.cfg.Self {
 			continue
 		}
-		ck.log.Warn("replacing a shard that does not match its block", "block", short(m.Name))
-		ck.damage.found.Add(1)
+		if !c.foreign {
+			ck.log.Warn("replacing a shard that does not match its block", "block", short(m.Name))
+			ck.damage.found.Add(1)
+		}
 		stored := p.Name(m.Name)
-		if err := ck.cfg.Local.Replace(stored, shard); err != nil {
+		if err := ck.cfg.Local.Replace(stored, c.shard); err != nil {
 			ck.ledger.reportDamage(stored)
 			return nil, nil, err
 		}
-		ck.damage.mended.Add(1)
+		if !c.foreign {
+			ck.damage.mended.Add(1)
+		}
 		err = nil // the caller must report the replacement, and compares the other shards itself
 	}
 	return nil, nil, err

@@ -351,16 +351,6 @@ func TestStripesFlippedBit(t *testing.T) {
 	}
 }
 
-func TestStripesOfDifferentPayloadsReplaceNothing(t *testing.T) {
-	inBubble(t, 3, func(t *testing.T, s *striped) {
-		s.layout(twoOne, true)
-		name, kind := s.write(0, data(1, 999)), erasure.Kind{Form: twoOne.Form(true)}
-		s.nodes[1].store.Put(kind.Name(name), erasure.NewPayload(kind.Form, data(2, 999)).Shard(name, 0))
-		s.converge()
-		s.expect(3, 3)
-	})
-}
-
 // Conversion waits for a full disk, and then needs much less free space than the shards take.
 func TestStripesFullDisk(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, s *striped) {

@@ -11,7 +11,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 )
 
-// Nodes compress a block independently and must agree, so the encoder's output is part of the format.
+// Nodes compress a block independently, and those of one release must agree. The output may change with the library.
 var (
 	compressor = sync.OnceValue(func() *zstd.Encoder {
 		return must(zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderCRC(false),

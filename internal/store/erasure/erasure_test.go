@@ -3,7 +3,9 @@ package erasure
 import (
 	"bytes"
 	"crypto/sha256"
+	"encoding/hex"
 	"fmt"
+	"hash/crc32"
 	"math/rand/v2"
 	"os"
 	"testing"
@@ -71,13 +73,27 @@ func TestShardsEqualThoseOfTheLibrary(t *testing.T) {
 	}
 }
 
-// If a new compression library fails this test, nodes with different builds cannot complete a stripe together.
-// Give its output a new Form.
 func TestGolden(t *testing.T) {
-	got := fmt.Sprintf("%x\n%x\n%x\n", Kind{4, 5}.Name(testName), NewPayload(4, text(30)).Shard(testName, 5),
-		sha256.Sum256(NewPayload(4|compressing, text(ids.MaxBlock)).Shard(testName, 5)))
+	got := fmt.Sprintf("%x\n%x\n", Kind{4, 5}.Name(testName), NewPayload(4, text(30)).Shard(testName, 5))
 	if want, _ := os.ReadFile("testdata/shards.hex"); got != string(want) {
 		t.Errorf("the format has changed to\n%s", got)
+	}
+}
+
+// A change of this sum is no change of the format, but it needs a feature like clusterversion.ShardCompressor.
+func TestCompressorIsUnchanged(t *testing.T) {
+	sum := sha256.Sum256(NewPayload(4|compressing, text(ids.MaxBlock)).Shard(testName, 5))
+	if got := fmt.Sprintf("%x", sum[:8]); got != "d2a7b03311af95c4" {
+		t.Errorf("the sum is %s: nodes of the latest release now make other shards of the same block", got)
+	}
+}
+
+func TestPayloadOfAnEarlierRelease(t *testing.T) {
+	frame := must(hex.DecodeString(string(bytes.TrimSpace(must(os.ReadFile("testdata/payload-0.4.hex"))))))
+	old := Payload{Source{2 | compressing, true, uint32(len(frame)), crc32.Checksum(frame, castagnoli)}, frame}
+	block, again, err := Decode(must(Parse(testName, append(old.Shard(testName, 3), old.Shard(testName, 7)...))), nil)
+	if err != nil || !bytes.Equal(block, text(1500)) || !bytes.Equal(again.Shard(testName, 9), old.Shard(testName, 9)) {
+		t.Errorf("the block or a rebuilt shard differs: %v", err)
 	}
 }
 

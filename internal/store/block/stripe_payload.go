@@ -1,0 +1,98 @@
+package block
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/store/erasure"
+)
+
+// Holders compress a block independently, and two releases can get different payloads, whose shards do not decode
+// together. A payload that K shards share therefore takes precedence over a holder's own.
+
+// fetchShards reads the shards that a census has found, except those that have been dropped since.
+func (ce *census) fetchShards(ctx context.Context, name ids.BlockName, h holdings) (all map[piece]erasure.Shard, failed error) {
+	failed = errs.Wrap(h.doubt, "count shards", short(name))
+	all = map[piece]erasure.Shard{}
+	var asked []ids.Node
+	for _, p := range h.pieces {
+		if p.Form == 0 || slices.Contains(asked, p.node) {
+			continue
+		}
+		asked = append(asked, p.node)
+		ctx, cancel := context.WithTimeout(ctx, ce.times.call)
+		b, err := ce.cfg.RPC.Call(ctx, p.node, MethodGet, nameMsg{Name: name, Shards: true}, nil, nil)
+		cancel()
+		var shards []erasure.Shard
+		if err == nil && len(b) > 0 {
+			shards, err = erasure.Parse(name, b)
+		}
+		failed = cmp.Or(failed, errs.Wrap(err, "get shard from", p.node.String()))
+		for _, s := range shards {
+			all[piece{p.node, erasure.Kind{Form: s.Form, Row: s.Row}}] = s
+		}
+	}
+	return all, failed
+}
+
+// decodeStripes restores a block from its shards, and returns the payload of each form that has enough good ones.
+// Among several payloads of one form, all nodes choose the same: the one with the most shards.
+func (rd *reader) decodeStripes(name ids.BlockName, shards map[piece]erasure.Shard) (block []byte, payloads map[erasure.Form]erasure.Payload) {
+	counts := map[erasure.Source]int{}
+	for _, s := range shards {
+		counts[s.Source]++
+	}
+	g, payloads := gathering{}, map[erasure.Form]erasure.Payload{}
+	for _, s := range slices.SortedFunc(maps.Values(shards), func(a, b erasure.Shard) int {
+		return cmp.Or(counts[b.Source]-counts[a.Source], cmp.Compare(a.Sum, b.Sum))
+	}) {
+		if _, decoded := payloads[s.Form]; decoded {
+			continue
+		}
+		if data, payload, ok := rd.decode(g, name, s, nil); ok {
+			block, payloads[s.Form] = data, payload
+		}
+	}
+	return block, payloads
+}
+
+// hasMixedPayloads reports whether the shards of a form come from more than one payload.
+func hasMixedPayloads(shards map[piece]erasure.Shard, form erasure.Form) bool {
+	sources := map[erasure.Source]bool{}
+	for _, s := range shards {
+		if s.Form == form {
+			sources[s.Source] = true
+		}
+	}
+	return len(sources) > 1
+}
+
+// storedPayload returns the payload of the block's shards of a form. It is zero if too few of them agree.
+func (pm *pieceMaker) storedPayload(ctx context.Context, name ids.BlockName, form erasure.Form) (erasure.Payload, error) {
+	all, _ := pm.census.ask(ctx, []ids.BlockName{name})
+	if all[0].count(form) < form.K() {
+		return erasure.Payload{}, nil
+	}
+	shards, err := pm.census.fetchShards(ctx, name, all[0])
+	_, payloads := pm.reader.decodeStripes(name, shards)
+	if payload, ok := payloads[form]; ok {
+		return payload, nil
+	}
+	return erasure.Payload{}, err
+}
+
+// reconcileStripe has each holder replace its shard if that does not fit the others. The next collection finds the result.
+func (gc *Collector) reconcileStripe(ctx context.Context, name ids.BlockName, holders []ids.Node) {
+	ctx, cancel := context.WithTimeout(ctx, checkTime)
+	defer cancel()
+	for _, n := range holders {
+		if _, err := gc.cfg.RPC.Call(ctx, n, methodRecompute, nameMsg{Name: name}, nil, nil); err != nil {
+			gc.log.Warn("keeping a block's copies because its shards have different payloads", "block", short(name), "peer", n, "err", err)
+			return
+		}
+	}
+}
