@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"os"
 	"strings"
+	"time"
 
 	"github.com/vishvananda/netlink"
 
@@ -70,6 +71,19 @@ func raise(name string) (netlink.Link, error) {
 		err = netlink.LinkSetUp(link)
 	}
 	return link, errs.Wrap(err, "raise link", name)
+}
+
+// carrierWait bounds awaitCarrier. The kernel postpones a link's events by up to a second.
+const carrierWait = 2 * time.Second
+
+// awaitCarrier waits until the kernel has activated a link whose peer was just raised. The kernel does that in the
+// background, and until then drops what the link sends, such as the answer to a job's first DNS query.
+func awaitCarrier(name string) {
+	for began := time.Now(); time.Since(began) < carrierWait; time.Sleep(time.Millisecond) {
+		if link, err := netlink.LinkByName(name); err != nil || link.Attrs().OperState == netlink.OperUp {
+			return
+		}
+	}
 }
 
 // prepareNamespace sets what all networks have in common. Only the loopback keeps IPv6.

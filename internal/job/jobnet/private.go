@@ -35,7 +35,7 @@ func (n *Network) connectPrivate() error {
 	if err := connect(); err != nil {
 		return err
 	}
-	return n.ns.Do(func() error {
+	err := n.ns.Do(func() error {
 		link, err := raise(mainLink)
 		if err != nil {
 			return err
@@ -44,6 +44,10 @@ func (n *Network) connectPrivate() error {
 			setSysctl("ipv4/tcp_tw_reuse", "1"), // else closed connections use up the proxy's ports at 470 a second
 			setSysctl("ipv4/ip_unprivileged_port_start", "0"))
 	})
+	if err == nil && (m == nil || !m.Internal) {
+		awaitCarrier(linkName(privatePrefix, n.addr))
+	}
+	return err
 }
 
 // addAddresses puts a service's address first, since programs announce that one to their peers.
