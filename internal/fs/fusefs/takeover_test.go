@@ -65,7 +65,7 @@ func doomedServer(dir string) error {
 		stalled := op == "read" && stalls.Load()
 		if stalled { // the kernel has locked the pages for it
 			go m.InvalidateInode(keptFile, 0, 0)
-			for !waitsForPage() {
+			for !waitsIn(os.Getpid(), "fuse_reverse_inval_inode") {
 				time.Sleep(time.Millisecond)
 			}
 		}
@@ -92,12 +92,12 @@ func doomedServer(dir string) error {
 	return m.Run(context.Background())
 }
 
-// waitsForPage reports whether a thread of this process is in the invalidation of a file.
-func waitsForPage() bool {
-	stacks, _ := filepath.Glob("/proc/self/task/*/stack")
+// waitsIn reports whether a thread of a process is in a function of the kernel.
+func waitsIn(pid int, function string) bool {
+	stacks, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stack", pid))
 	return slices.ContainsFunc(stacks, func(path string) bool {
 		stack, _ := os.ReadFile(path)
-		return bytes.Contains(stack, []byte("fuse_reverse_inval_inode"))
+		return bytes.Contains(stack, []byte(function))
 	})
 }
 
@@ -181,18 +181,23 @@ func TestSuccessorAnswersAWriteOnce(t *testing.T) {
 	}
 }
 
+// A killed server that waits for a reader's page ends only when the guard fails that read. The newest kernels let the
+// kill interrupt the wait, and then no call may fail.
 func TestSuccessorLearnsOfAFailedCall(t *testing.T) {
 	inBothModes(t, func(t *testing.T, d *doomed) {
 		_, _ = os.Lstat(d.dir + "/stall")
+		var readErr error
 		read := make(chan struct{})
 		go func() {
 			defer close(read)
-			_ = exec.Command("head", "-c1", d.dir+"/f").Run() // it succeeds if the kernel asks again late enough
+			readErr = exec.Command("head", "-c1", d.dir+"/f").Run() // after a failure, the kernel may ask again late enough
 		}()
 		d.awaitLine()
+		killable := waitsIn(d.cmd.Process.Pid, "invalidate_inode_pages2_range_killable")
 		m := d.replace(successorTree{treeWithFile()})
-		if wait(t, "end of the read", read); !m.memory().FailedCalls() {
-			t.Error("the guard has not noted the failed read")
+		wait(t, "end of the read", read)
+		if failed := m.memory().FailedCalls(); failed == killable || killable && readErr != nil {
+			t.Errorf("the wait was killable: %v; the guard has noted a failed call: %v; the read: %v", killable, failed, readErr)
 		}
 	})
 }
