@@ -294,11 +294,17 @@ func TestDiskFillsAtTheFlush(t *testing.T) {
 		r.FS.SetFull(attempts <= 3)
 	})
 	large := strings.Repeat("x", 100<<10)
-	if got := r.send(c, large); attempts <= 3 || got[0] != 1 {
-		t.Errorf("attempt %d was acknowledged as %v", attempts, got)
+	var last uint64
+	for attempts <= 1 { // a flush needs a block only once the log holds too much data that has not moved to blocks
+		if attempts, last = 0, last+1; last > 1000 {
+			t.Fatal("the full disk has refused no flush")
+		}
+		if got := r.send(c, large); attempts != 1 && attempts <= 3 || got[0] != last {
+			t.Fatalf("attempt %d of message %d was acknowledged as %v", attempts, last, got)
+		}
 	}
 	r.send(c, "b")
-	r.expect(r.reader(c, message.ReaderOptions{}), "1 "+large, "2 b")
+	r.expect(r.reader(c, message.ReaderOptions{From: last}), fmt.Sprint(last, " ", large), fmt.Sprint(last+1, " b"))
 }
 
 func TestTruncatedLog(t *testing.T) {
