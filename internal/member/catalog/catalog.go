@@ -38,10 +38,11 @@ type Config struct {
 type Catalog struct {
 	cfg Config
 
-	now     atomic.Pointer[contents]
-	changed notify.Broadcast
-	decoded atomic.Pointer[memberList]
-	index   atomic.Pointer[memberIndex]
+	now       atomic.Pointer[contents]
+	lastTable atomic.Pointer[storedTable]
+	changed   notify.Broadcast
+	decoded   atomic.Pointer[memberList]
+	index     atomic.Pointer[memberIndex]
 
 	mu       sync.Mutex // serializes changes of now
 	revision uint64     // of the cluster state, as of now

@@ -35,8 +35,6 @@ type Placement struct {
 	Table placement.Table
 	Map   *placement.Map
 	Sum   uint64 // of the table: two nodes have the same if they go by the same
-
-	value []byte // TableValue(Table)
 }
 
 // Endangered names the volumes that may lose content if only some nodes remain, with their layouts, or returns "".
@@ -67,7 +65,7 @@ func (cat *Catalog) Endangered(remains func(ids.Node) bool) string {
 func NewPlacement(t placement.Table) *Placement {
 	h := fnv.New64a()
 	h.Write(EncodeTable(t))
-	return &Placement{t, placement.NewMap(t), h.Sum64(), TableValue(t)}
+	return &Placement{t, placement.NewMap(t), h.Sum64()}
 }
 
 // maxTable bounds the JSON of a compressed table, in bytes. No table that fits its key comes near it.
@@ -127,8 +125,16 @@ func (cat *Catalog) readTable(get func(key string) (state.Key, error)) (placemen
 	if errs.Has(err, errs.NotFound) {
 		return placement.Table{}, nil
 	}
-	if p := cat.Placement(); p != nil && bytes.Equal(p.value, k.Value) { // it is read after every command
-		return p.Table, err
+	last := cat.lastTable.Load()
+	if last == nil || !bytes.Equal(last.value, k.Value) {
+		last = &storedTable{bytes.Clone(k.Value), parseTable(k.Value)}
+		cat.lastTable.Store(last)
 	}
-	return parseTable(k.Value), err
+	return last.table, err
+}
+
+// storedTable spares readTable, which runs after every command, the parsing of an unchanged value.
+type storedTable struct {
+	value []byte
+	table placement.Table
 }
