@@ -112,6 +112,11 @@ the cheapest node: the one where it is slowed least and slows other jobs least.`
 		configCommand(), recordCommand())
 	root.AddCommand(versionCommand(), manCommand())
 	root.InitDefaultCompletionCmd()
+	showHelp := root.HelpFunc()
+	root.SetHelpFunc(func(c *cobra.Command, args []string) {
+		showSwitchesPlainly(c)
+		showHelp(c, args)
+	})
 	offer(root)
 	byPath(root)
 	strict(root)

@@ -7,7 +7,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"strconv"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -167,8 +167,8 @@ func TestFlags(t *testing.T) {
 	}
 	walk(rootCommand(), func(c *cobra.Command) {
 		c.LocalFlags().VisitAll(func(f *pflag.Flag) {
-			if err := f.Value.Set("-x"); errors.As(err, new(*strconv.NumError)) && wanted[f.Value.Type()] == "" {
-				t.Errorf("%s --%s takes a %s, of which only %q is said", c.CommandPath(), f.Name, f.Value.Type(), err)
+			if kind := f.Value.Type(); regexp.MustCompile(`^(u?int|float)\d*$`).MatchString(kind) && wanted[kind] == "" {
+				t.Errorf("%s --%s takes a %s, for which no message says what is wanted", c.CommandPath(), f.Name, kind)
 			}
 		})
 	})

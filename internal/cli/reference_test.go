@@ -53,6 +53,7 @@ func referenceEntry(c *cobra.Command) string {
 		return ""
 	}
 	text := "Usage: " + c.UseLine()
+	showSwitchesPlainly(c)
 	for _, part := range [][2]string{{"", c.Long}, {"Flags:\n", c.NonInheritedFlags().FlagUsages()},
 		{"Inherited flags:\n", c.InheritedFlags().FlagUsages()}, {"Examples:\n", c.Example}} {
 		if part[1] != "" {

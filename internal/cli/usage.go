@@ -100,6 +100,20 @@ var insteadOfFlag = map[[2]string]string{
 	{"unum service update", "replicas"}: "unum service scale NAME REPLICAS",
 }
 
+// plainSwitch is a boolean flag's value without the method by which pflag appends "[=true|false]" to its name in the help.
+type plainSwitch struct{ pflag.Value }
+
+// showSwitchesPlainly prepares a command's flags for its help.
+func showSwitchesPlainly(c *cobra.Command) {
+	for _, flags := range []*pflag.FlagSet{c.LocalFlags(), c.InheritedFlags()} {
+		flags.VisitAll(func(f *pflag.Flag) {
+			if f.Value.Type() == "bool" {
+				f.Value = plainSwitch{f.Value}
+			}
+		})
+	}
+}
+
 // misset says what is wrong with a flag.
 func misset(c *cobra.Command, err error) error {
 	if unknown, ok := errors.AsType[*pflag.NotExistError](err); ok {

@@ -2,7 +2,6 @@ package servicecmd
 
 import (
 	"bytes"
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -49,7 +48,8 @@ func readDocument(name string, r io.Reader) (value, error) {
 	}
 	text = []byte(strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(string(text))) // also within a script in a multi-line string
 	doc := &document{name: name, text: text, offsets: map[string]int{}}
-	repeated, root := doc.locate(), map[string]any{}
+	doc.locate()
+	root := map[string]any{}
 	if err := toml.Unmarshal(text, &root); err != nil {
 		if syntax, ok := errors.AsType[*toml.DecodeError](err); ok {
 			line, _ := syntax.Position()
@@ -57,8 +57,6 @@ func readDocument(name string, r io.Reader) (value, error) {
 			if lines := bytes.Split(text, []byte("\n")); line <= len(lines) && bytes.ContainsAny(lines[line-1], "\u00a0“”‘’") {
 				err = fmt.Errorf("%w; the line has a no-break space or typographic quotes", err)
 			}
-		} else if repeated != 0 { // the decoder does not say where
-			name = doc.at(repeated)
 		}
 		return value{}, errs.E(errs.Invalid, "", name, "%s", printable.String(strings.TrimPrefix(err.Error(), "toml: ")))
 	}
@@ -68,24 +66,18 @@ func readDocument(name string, r io.Reader) (value, error) {
 // maxDepth is how many parts of a key are located: service.web.env.KEY.
 const maxDepth = 4
 
-// locate fills offsets, and returns the offset of the first key that is defined twice, or 0.
-func (d *document) locate() (repeated int) {
-	defined := map[string]bool{}
+// locate fills offsets.
+func (d *document) locate() {
 	var visit func(path []string, n *unstable.Node) []string
 	visit = func(path []string, n *unstable.Node) []string {
-		var key string
-		var offset int
 		for it := n.Key(); it.Next() && len(path) < maxDepth; {
 			path = append(slices.Clip(path), string(it.Node().Data))
-			key, offset = strings.Join(path, "\x00"), int(it.Node().Raw.Offset)
+			key, offset := strings.Join(path, "\x00"), int(it.Node().Raw.Offset)
 			if _, seen := d.offsets[key]; !seen {
 				d.offsets[key] = offset
 			}
 		}
-		if defined[key] {
-			repeated = cmp.Or(repeated, offset)
-		}
-		if defined[key] = true; n.Kind == unstable.KeyValue && n.Value().Kind == unstable.InlineTable {
+		if n.Kind == unstable.KeyValue && n.Value().Kind == unstable.InlineTable {
 			for it := n.Value().Children(); it.Next(); {
 				visit(path, it.Node())
 			}
@@ -101,7 +93,6 @@ func (d *document) locate() (repeated int) {
 			header = visit(nil, e)
 		}
 	}
-	return repeated
 }
 
 func (d *document) at(offset int) string {

@@ -170,8 +170,8 @@ func jsonFault(err error) string {
 		return err.Error()
 	}
 	what, want := "a job", "an object"
-	if kind.Field != "" {
-		what = "the value of " + strconv.Quote(kind.Field)
+	if _, field, ok := strings.Cut(kind.Field, "."); ok { // the path begins with the job's index in the list
+		what = "the value of " + strconv.Quote(field)
 		want = map[reflect.Kind]string{reflect.String: "a string", reflect.Float64: "a number", reflect.Int64: "a whole number", reflect.Uint64: "a whole number from 0"}[kind.Type.Kind()]
 	}
 	return fmt.Sprintf("near byte %d, %s is not %s", kind.Offset, what, want)

@@ -2,6 +2,7 @@ package config
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -73,22 +74,18 @@ func readFile(path string) ([]byte, error) {
 // parse takes over what a file says.
 func (l *Loaded) parse(file string, b []byte) error {
 	at := func(line int) string { return file + ":" + strconv.Itoa(line) }
+	// The decoder gives the values, and where gives their lines. Only where names both lines of a repeated setting.
+	lines, order, err := where(b)
+	if _, syntax := errors.AsType[*unstable.ParserError](err); err != nil && !syntax {
+		return errs.E(errs.Invalid, "", file, "%v", err)
+	}
 	var said map[string]any
-	if err := toml.Unmarshal(b, &said); err != nil {
-		var de *toml.DecodeError
-		if errors.As(err, &de) {
+	if err := cmp.Or(toml.Unmarshal(b, &said), err); err != nil {
+		if de, ok := errors.AsType[*toml.DecodeError](err); ok {
 			line, _ := de.Position()
-			return errs.E(errs.Invalid, "", at(line), "%s", strings.TrimPrefix(de.Error(), "toml: "))
-		}
-		if _, _, werr := where(b); werr != nil { // the decoder does not say where
-			return errs.E(errs.Invalid, "", file, "%v", werr)
+			file = at(line)
 		}
 		return errs.E(errs.Invalid, "", file, "%s", strings.TrimPrefix(err.Error(), "toml: "))
-	}
-	// The decoder says what, the parser below says where.
-	lines, order, err := where(b)
-	if err != nil {
-		return errs.E(errs.Invalid, "", file, "%v", err)
 	}
 	known := map[string]key{}
 	var names []string

@@ -121,9 +121,6 @@ func mentions(text, lastWord string, e entry) bool {
 func syntaxError(file, text string, err error) error {
 	at, cause := place{file: file}, strings.TrimPrefix(err.Error(), "yaml: ")
 	at.line, _ = strconv.Atoi(group(`.*line (\d+)[:,]`, cause))
-	if regexp.MustCompile(`^while parsing a (block|flow)`).MatchString(cause) { // these count from 0
-		at.line++
-	}
 	cause = cmp.Or(group(`.*line \d+(?:, column \d+)?: (.*)`, cause), cause)
 	for i, line := range strings.Split(text, "\n") {
 		switch indent := line[:len(line)-len(strings.TrimLeft(line, " \t\u00a0"))]; {

@@ -120,6 +120,16 @@ func (x *index) find(path, hint string) (place, bool) {
 	return place{}, false
 }
 
+// has reports whether a file states a key, also in a service that this one extends.
+func (x *index) has(path string) bool {
+	for hops := 0; path != "" && hops < maxDepth; path, hops = x.inherited(path), hops+1 {
+		if _, ok := x.last(func(e entry) bool { return e.path == path }); ok {
+			return true
+		}
+	}
+	return false
+}
+
 // inherited returns the same key in the service that this one extends, or "".
 func (x *index) inherited(path string) string {
 	for _, e := range x.entries {

@@ -89,6 +89,7 @@ func serviceKeys() rules {
 		}),
 		"networks": named(rules{
 			"aliases ipv4_address":                                   honoured,
+			"use_service_name_alias":                                 refused("a service has its name in each of its networks", "true"),
 			"priority gw_priority driver_opts":                       harmless("a container has one interface for all its networks"),
 			"ipv6_address link_local_ips mac_address interface_name": refused("only the IPv4 address of an interface can be chosen"),
 		}),
@@ -103,6 +104,7 @@ func serviceKeys() rules {
 
 		"gpus device_cgroup_rules":     noGPUs,
 		"models":                       noModels,
+		"umask":                        refused("a container starts with the umask 022; set another in its entrypoint", "18", "022", "0022"),
 		"provider":                     refused("providers are not supported"),
 		"runtime":                      refused("containers run on runc", "runc"),
 		"credential_spec isolation":    refused("Windows containers are not supported", "default"),

@@ -135,14 +135,27 @@ func TestHonouredKeysThatDiffer(t *testing.T) {
 		"stdin_open: true":    ":4: services.web.stdin_open: the input stays open",
 		"network_mode: host":  ":4: services.web.network_mode: the container's host name is web",
 		"mem_reservation: 1g": ":4: services.web.mem_reservation: it is no soft limit",
-		"deploy: {resources: {reservations: {memory: 1g}}}": ":4: services.web.deploy.resources.reservations.memory: it is no soft limit",
-		"network_mode: host\n    hostname: a":               "!services.web",
+		"deploy: {resources: {reservations: {memory: 1g}}}":                ":4: services.web.deploy.resources.reservations.memory: it is no soft limit",
+		"deploy: {restart_policy: {condition: any}}":                       "!services.web",
+		"restart: always\n    deploy: {restart_policy: {condition: none}}": ":4: services.web.restart: has no effect",
+		"network_mode: host\n    hostname: a":                              "!services.web",
 	} {
 		a, err := Load(t.Context(), files{"compose.yaml": web + "    " + keys}.input())
 		if err != nil {
 			t.Fatal(err)
 		}
 		wantAll(t, strings.Join(a.Remarks, "\n"), want)
+	}
+}
+
+// An unchanged file must keep its command. Later versions of go-shellwords than compose-go's own would change this one.
+func TestWordsOfACommand(t *testing.T) {
+	a, err := Load(t.Context(), files{"compose.yaml": web + `    command: run "a\tb" 'c\n'`}.input())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := fmt.Sprintf("%s", a.Services[0].Request.Spec.Command); got != `[run atb c\n]` {
+		t.Errorf("the words are %q", got)
 	}
 }
 

@@ -82,7 +82,7 @@ func (s *service) restartPolicy() {
 	k := s.at("restart")
 	s.spec.Restart = cmp.Or(s.Restart, "no")
 	if p := s.Deploy.RestartPolicy; p != nil {
-		if s.Restart != "" {
+		if s.r.index.has(k.path) { // the parser fills in s.Restart from the policy
 			k.remark("has no effect: deploy.restart_policy overrides it")
 		}
 		k = s.at("deploy.restart_policy")
