@@ -301,7 +301,7 @@ func (r *rewriter) mount(text string) (_ string, binds bool) {
 			options[i] = "from=" + r.source(r.expand(value))
 		case "target", "dst", "destination": // buildah 1.28 wants an absolute path
 			if value == "" || strings.ContainsAny(value[:1], "/$") {
-				break
+				continue
 			} else if r.workDir == "" {
 				r.note(relativeMounts)
 			} else if at := strings.LastIndex(option, value); at >= 0 {
