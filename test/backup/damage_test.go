@@ -58,7 +58,8 @@ func TestDamagedBackupIsSalvaged(t *testing.T) {
 	refuses(c, "restore b --path /unum --to all", both)
 	refuses(c, "restore b --path /unum/home/src/x --to x", "damaged in the backup: /unum/home/src/x\n.*is damaged")
 	refuses(c, "restore b --volume src --as copy", "damaged in the backup: /unum/home/src/x\n.*restored volume copy")
-	c.OK(`test ! -e x; tree all | diff want -; tree /unum/copy | diff want-src -; restore b --path /unum/b --to intact
+	// A backup has the real attributes of /unum, which the mount shows otherwise.
+	c.OK(`test ! -e x; sed '1s/705 0 2099999998/755 0 0/' want > want-stored; tree all | diff want-stored -; tree /unum/copy | diff want-src -; restore b --path /unum/b --to intact
 		unum volume snapshots copy | grep -c 'backup-\|unum-receive' || true; unum volume list | grep copy`, `\n0\n.*500`)
 
 	// Without the table of contents, only the mount points are lost.

@@ -190,7 +190,9 @@ func (a *nodeAPI) Resolve(_ context.Context, req *api.ResolveRequest) (*api.Reso
 }
 
 func (a *nodeAPI) Leave(req *api.LeaveRequest, s grpc.ServerStreamingServer[api.LeaveResponse]) error {
-	if !req.Force && a.cfg.Catalog.Known()[a.cfg.Self].State == state.Active { // else it has begun already
+	// A node that is not active has begun to leave already. A contradicted node may count the others as absent, and
+	// must hear Leave's reason instead of the advice to use --force.
+	if !req.Force && a.cfg.Catalog.Known()[a.cfg.Self].State == state.Active && a.cfg.Replicas.Contradiction() == nil {
 		if why := a.shortage(s.Context(), a.cfg.Self); why != "" { // it would fill their disks, and never end
 			return errs.E(errs.NoSpace, "leave the cluster", a.cfg.Self.String(), "%s", why).
 				WithRemedy("add a node first (unum token), or remove files and snapshots (unum df shows what uses the most space); unum leave --force tries anyway")
