@@ -169,7 +169,7 @@ func programsKeepState(c harness.MigrationLab) {
 	cpu := string(regexp.MustCompile(`Cpus_allowed_list:\s*(\d+)`).FindSubmatch(status)[1])
 	for dir, p := range map[string][2]string{
 		"pool":    {"/usr/bin/python3 /unum/bin/respawn.py", "2470\n"},
-		"wasm":    {"node /unum/bin/wasm.js", "compiled\n"},
+		"wasm":    {"/unum/bin/no-io-uring node /unum/bin/wasm.js", "compiled\n"},
 		"taskset": {"taskset -c " + cpu + " ionice -c 3 setarch -R sh -c '" + untilStop + "; nproc; ionice; cat /proc/self/personality'", "1\nidle\n00040000\n"},
 	} {
 		job := begin(c, dir, "RUN "+p[0])
