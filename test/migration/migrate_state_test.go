@@ -25,7 +25,7 @@ func TestProcessState(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.Must("n1", "cp -r "+src+" /unum/bin && cd /unum/bin && for c in *.c; do gcc -w -pthread -o ${c%.c} $c || exit; done")
+	c.Must("n1", "cp -r "+src+" /unum/bin && cp "+src+"/../no-io-uring.c /unum/bin && cd /unum/bin && for c in *.c; do gcc -w -pthread -o ${c%.c} $c || exit; done")
 	for name, f := range map[string]func(harness.MigrationLab){"carried": stateIsCarried, "lost": stateIsLost, "refused": stateIsRefused,
 		"programs": programsKeepState, "keys": privateKeysAreRefused, "terminal": lostTerminalIsARisk, "copies": copiesAreNamed, "watched": psOpensNothing} {
 		t.Run(name, func(t *testing.T) { f(c.In(t)) })

@@ -27,7 +27,7 @@ func upForMoves(t *testing.T) harness.MigrationLab {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.Must("n1", "cp -r "+src+" /unum/bin && cd /unum/bin && for c in *.c; do gcc -O1 -pthread -o ${c%.c} $c || exit; done")
+	c.Must("n1", "cp -r "+src+" /unum/bin && cp "+src+"/../no-io-uring.c /unum/bin && cd /unum/bin && for c in *.c; do gcc -O1 -pthread -o ${c%.c} $c || exit; done")
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
@@ -105,7 +105,7 @@ var richPrograms = []struct{ name, command, want string }{
 	{"pipeline", "RUN bash /unum/bin/pipeline.sh", "0\n"},
 	{"sqlite", "RUN bash /unum/bin/rows.sh", "wal\n1\nok\n"},
 	{"build", "RUN bash /unum/bin/build.sh", "1234 1\n"},
-	{"node", "RUN node /unum/bin/chain.js", "in step\n"},
+	{"node", "RUN /unum/bin/no-io-uring node /unum/bin/chain.js", "in step\n"},
 	{"java", "RUN java -Xmx64m /unum/bin/Chain.java", "in step\n"},
 }
 
