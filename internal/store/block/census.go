@@ -36,6 +36,9 @@ type holdings struct {
 	allAsked bool // no node of the table seemed dead
 }
 
+// sawAll reports whether every node of the table has answered, so that the block has no other pieces.
+func (h holdings) sawAll() bool { return h.allAsked && h.doubt == nil }
+
 // count returns the number of copies, for form 0, or of different shards.
 func (h holdings) count(f erasure.Form) (n int) {
 	var seen [256]bool

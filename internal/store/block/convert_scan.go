@@ -43,10 +43,9 @@ func (cv *Converter) scan(ctx context.Context, place *placement.Map) (s scan, er
 	var batch []ref
 	flush := func() {
 		var converted []ref
-		allAsked := cv.reachesAll(place)
 		all, hasSpace := cv.census.ask(ctx, namesOf(batch))
 		for i, r := range batch {
-			if consistsOfShards(place, r, all[i], allAsked) {
+			if consistsOfShards(place, r, all[i]) {
 				converted = append(converted, r)
 			}
 			cv.classify(&s, place, r, all[i], hasSpace)
@@ -78,7 +77,7 @@ func (cv *Converter) classify(s *scan, place *placement.Map, r ref, h holdings, 
 	case duty.repairs():
 		cv.list.add(entryFor(place, r, time.Now().Add(cv.times.settle)))
 	case duty != convertCopy || !begun && cv.isYoung(r.name):
-	case stripe.Form.Compresses() && cv.cfg.BesideOldCompressor != nil && cv.cfg.BesideOldCompressor():
+	case !cv.mayCompress(stripe.Form):
 	case stripe.Spread && !slices.ContainsFunc(stripe.Holders, blocked) && len(s.todo) < maxWanted:
 		s.todo = append(s.todo, candidate{r, begun})
 	}

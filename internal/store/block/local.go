@@ -48,12 +48,9 @@ func (ls *localStore) restoreCopy(of ids.Volume, name ids.BlockName, data []byte
 }
 
 // writeShard computes this node's shard of a block, claims it for a volume and stores it. It returns the shard's size.
-func (ls *localStore) writeShard(v ids.Volume, name ids.BlockName, form erasure.Form, got found) (int, error) {
-	if got.payload.Form != form {
-		got.payload = erasure.NewPayload(form, got.data)
-	}
-	kind := erasure.Kind{Form: form, Row: erasure.Row(ls.cfg.Self)}
-	stored, shard := kind.Name(name), got.payload.Shard(name, kind.Row)
+func (ls *localStore) writeShard(v ids.Volume, name ids.BlockName, payload erasure.Payload) (int, error) {
+	kind := erasure.Kind{Form: payload.Form, Row: erasure.Row(ls.cfg.Self)}
+	stored, shard := kind.Name(name), payload.Shard(name, kind.Row)
 	if err := ls.ledger.claim(v, name, kind); err != nil {
 		return 0, err
 	}

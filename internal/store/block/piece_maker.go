@@ -37,11 +37,10 @@ func (pm *pieceMaker) makeShard(ctx context.Context, v ids.Volume, name ids.Bloc
 	if err != nil {
 		return 0, errs.Has(err, errs.IO), err
 	}
-	if form.Compresses() && got.payload.Form != form {
-		if got.payload, err = pm.storedPayload(ctx, name, form); err != nil {
-			return 0, false, err
-		}
+	payload, err := pm.choosePayload(ctx, name, form, got)
+	if err != nil {
+		return 0, false, err
 	}
-	size, err = pm.local.writeShard(v, name, form, got)
+	size, err = pm.local.writeShard(v, name, payload)
 	return size, false, err
 }

@@ -71,18 +71,56 @@ func hasMixedPayloads(shards map[piece]erasure.Shard, form erasure.Form) bool {
 	return len(sources) > 1
 }
 
-// storedPayload returns the payload of the block's shards of a form. It is zero if too few of them agree.
-func (pm *pieceMaker) storedPayload(ctx context.Context, name ids.BlockName, form erasure.Form) (erasure.Payload, error) {
+// hasCompressedStripe reports whether some form that compresses has enough shards to give their payload.
+func (h holdings) hasCompressedStripe() bool {
+	return slices.ContainsFunc(h.pieces, func(p piece) bool { return p.Form.Compresses() && h.count(p.Form) >= p.Form.K() })
+}
+
+// mayCompress reports whether this node may compress a block itself for shards of a form. Beside a release with another
+// compressor it may not, because that release's holders would complete the stripe with their own payload.
+func (e *env) mayCompress(form erasure.Form) bool {
+	return !form.Compresses() || e.cfg.BesideOldCompressor == nil || !e.cfg.BesideOldCompressor()
+}
+
+// choosePayload returns the payload from which this node must cut its shard of a block, so that the shard fits those of
+// the other holders. It prefers the payload of that form's shards, then that of an earlier layout, and compresses the
+// block only as a last resort. Class Unavailable means that the right payload cannot be known now.
+func (pm *pieceMaker) choosePayload(ctx context.Context, name ids.BlockName, form erasure.Form, got found) (erasure.Payload, error) {
+	if got.payload.Form == form {
+		return got.payload, nil
+	}
+	if !form.Compresses() {
+		return erasure.NewPayload(form, got.data), nil
+	}
 	all, _ := pm.census.ask(ctx, []ids.BlockName{name})
-	if all[0].count(form) < form.K() {
-		return erasure.Payload{}, nil
+	h := all[0]
+	if got.payload.Form.Compresses() && h.count(form) < form.K() {
+		return got.payload.WithForm(form), nil
 	}
-	shards, err := pm.census.fetchShards(ctx, name, all[0])
+	var shards map[piece]erasure.Shard
+	var failed error
+	if h.hasCompressedStripe() || !h.sawAll() {
+		shards, failed = pm.census.fetchShards(ctx, name, h)
+	}
 	_, payloads := pm.reader.decodeStripes(name, shards)
-	if payload, ok := payloads[form]; ok {
-		return payload, nil
+	for _, f := range append([]erasure.Form{form}, slices.Sorted(maps.Keys(payloads))...) {
+		if payload, ok := payloads[f]; ok && f.Compresses() {
+			return payload.WithForm(form), nil
+		}
 	}
-	return erasure.Payload{}, err
+	if failed != nil && h.hasCompressedStripe() {
+		return erasure.Payload{}, failed
+	}
+	if !pm.mayCompress(form) {
+		return erasure.Payload{}, errs.E(errs.Unavailable, "make shard", short(name), "compressing it must wait until the upgrade is finalized")
+	}
+	own := erasure.NewPayload(form, got.data)
+	for _, s := range shards {
+		if s.Form == form && s.Source != own.Source && !h.sawAll() {
+			return erasure.Payload{}, errs.E(errs.Unavailable, "make shard", short(name), "an earlier release made the other shards, and too few of them are reachable")
+		}
+	}
+	return own, nil
 }
 
 // reconcileStripe has each holder replace its shard if that does not fit the others. The next collection finds the result.

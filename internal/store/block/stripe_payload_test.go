@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/store/erasure"
 )
@@ -36,6 +37,15 @@ func (s *striped) payloads(name ids.BlockName) map[erasure.Source]int {
 		counts[shard.Source]++
 	}
 	return counts
+}
+
+// beginUpgrade puts all nodes beside a release with another compressor, until the result is called.
+func (s *striped) beginUpgrade() (finalize func()) {
+	beside := true
+	for _, id := range s.replicas {
+		s.nodes[id].cfg.BesideOldCompressor = func() bool { return beside }
+	}
+	return func() { beside = false }
 }
 
 // However far another release has got with a stripe, the copies go only when all shards have one payload.
@@ -91,16 +101,78 @@ func TestForeignShardStaysWhileANodeIsAbsent(t *testing.T) {
 
 func TestNoCompressedShardsBesideTheOldCompressor(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, s *striped) {
-		beside := true
-		for _, id := range s.replicas {
-			s.nodes[id].cfg.BesideOldCompressor = func() bool { return beside }
-		}
+		finalize := s.beginUpgrade()
 		s.layout(twoOne, true)
 		s.write(0, compressible)
 		s.converge()
 		s.expect(3, 0)
-		beside = false
+		finalize()
 		s.converge()
 		s.expect(0, 3)
+	})
+}
+
+// The other release's holders compress the block as they did for the earlier layout.
+func TestChangeOfLayoutKeepsThePayload(t *testing.T) {
+	inBubble(t, 4, func(t *testing.T, s *striped) {
+		finalize := s.beginUpgrade()
+		s.layout(twoOne, true)
+		name := s.write(0, compressible)
+		s.putForeignShards(name, s.placement().Stripe(0, name).Holders...)
+		s.converge()
+		s.expect(0, 3)
+		for _, l := range []erasure.Layout{{K: 3, M: 1}, twoOne} {
+			s.layout(l, true)
+			holders := s.placement().Stripe(0, name).Holders
+			s.putForeignShards(name, holders[0])
+			for _, id := range holders[1:] {
+				s.build(id)
+			}
+			if got := s.payloads(name); len(got) != 2 { // one of each layout
+				t.Fatalf("%v: the payloads are %v", l, got)
+			}
+			s.converge()
+			s.expect(0, l.Width())
+			finalize()
+		}
+	})
+}
+
+func TestCopiesProtectABlockWhoseCompressionWaits(t *testing.T) {
+	inBubble(t, 4, func(t *testing.T, s *striped) {
+		s.layout(twoOne, false)
+		name := s.write(0, compressible)
+		s.converge()
+		finalize := s.beginUpgrade()
+		s.layout(twoOne, true)
+		s.converge()
+		if got := s.payloads(name); len(got) != 1 {
+			t.Fatalf("the payloads are %v", got)
+		}
+		s.expect(0, 3)
+		s.remove(s.placement().Stripe(0, name).Holders[0])
+		s.converge()
+		s.expect(3, 2)
+		finalize()
+		s.converge()
+		s.expect(0, 3)
+		for source := range s.payloads(name) {
+			if !source.Compressed {
+				t.Errorf("the payload is %+v", source)
+			}
+		}
+	})
+}
+
+// A node can fail between the decision to rebuild a shard and the rebuilding.
+func TestNoShardOfAnotherPayloadWhileANodeIsAbsent(t *testing.T) {
+	inBubble(t, 3, func(t *testing.T, s *striped) {
+		s.layout(twoOne, true)
+		name := s.write(0, compressible)
+		s.putForeignShards(name, 1, 2)
+		s.locked(func() { s.dead[2] = true })
+		if _, _, err := s.nodes[3].Converter.maker.makeShard(t.Context(), 0, name, twoOne.Form(true)); !errs.Has(err, errs.Unavailable) {
+			t.Errorf("got %v, and the payloads %v", err, s.payloads(name))
+		}
 	})
 }

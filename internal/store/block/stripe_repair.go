@@ -20,7 +20,7 @@ const (
 	fetchCopy         // repair
 	rebuildShard      // repair, or a change of layout
 	awaitPieces       // too few pieces are reachable
-	convertCopy       // the copies protect the block, so its shard can wait
+	convertCopy       // copies or an earlier layout protect the block, so its shard can wait
 )
 
 // repairs reports whether the duty belongs on repair's list.
@@ -29,24 +29,26 @@ func (d duty) repairs() bool { return d != noDuty && d != convertCopy }
 // dutyFor decides about a block of a striped volume.
 func (ls *localStore) dutyFor(place *placement.Map, v ids.Volume, name ids.BlockName, h holdings) duty {
 	replicated, stripe, layout := h.count(0) > 0, place.Stripe(v, name), place.Layout(v)
+	// Such a stripe waits for the end of an upgrade. If the earlier layout loses its redundancy meanwhile, copies protect the block.
+	deferred := !ls.mayCompress(stripe.Form) && !h.hasCompressedStripe()
 	switch {
 	case !place.Striped(v) || h.complete(stripe):
 		return noDuty
 	case h.strength() == 0:
 		return awaitPieces
-	case replicated && ls.lacksCopy(place, v, name):
+	case (replicated || deferred && h.strength() == 1) && ls.lacksCopy(place, v, name):
 		return fetchCopy
 	case !ls.lacksShard(place, v, name):
 		return noDuty
-	case layout.DependsOnShards(h.count(0), h.count(stripe.Form)):
+	case !deferred && layout.DependsOnShards(h.count(0), h.count(stripe.Form)):
 		return rebuildShard
 	}
 	return convertCopy
 }
 
 // consistsOfShards reports whether a block of a striped volume certainly needs no copy on this node.
-func consistsOfShards(place *placement.Map, r ref, h holdings, allAsked bool) bool {
-	return place.Striped(r.of) && (h.complete(place.Stripe(r.of, r.name)) || allAsked && h.doubt == nil && h.count(0) == 0 && h.strength() > 0)
+func consistsOfShards(place *placement.Map, r ref, h holdings) bool {
+	return place.Striped(r.of) && (h.complete(place.Stripe(r.of, r.name)) || h.sawAll() && h.count(0) == 0 && h.strength() > 0)
 }
 
 // verdict is what a census means for an entry of repair's list.
@@ -67,13 +69,12 @@ func (rp *repairer) assess(ctx context.Context, ws []*repairEntry) []verdict {
 		names[i] = w.block()
 	}
 	place := rp.cfg.Placement()
-	allAsked := rp.reachesAll(place)
 	all, _ := rp.census.ask(ctx, names)
 	for i, h := range all {
 		v, form := verdict{place: place, copies: min(h.strength(), maxAsked)}, erasure.Form(0)
 		if w := ws[i]; w.striped {
 			v.duty, form = rp.local.dutyFor(place, w.of, names[i], h), place.Stripe(w.of, names[i]).Form
-			v.converted = consistsOfShards(place, ref{w.of, names[i]}, h, allAsked)
+			v.converted = consistsOfShards(place, ref{w.of, names[i]}, h)
 		}
 		switch {
 		case v.copies > 0:
@@ -84,7 +85,7 @@ func (rp *repairer) assess(ctx context.Context, ws []*repairEntry) []verdict {
 		case h.doubt != nil:
 			v.copies = 1
 		default:
-			v.copies, v.lost = noCopy, allAsked
+			v.copies, v.lost = noCopy, h.allAsked
 		}
 		out[i] = v
 	}

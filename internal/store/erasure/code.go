@@ -47,6 +47,12 @@ func NewPayload(f Form, block []byte) Payload {
 	return p
 }
 
+// WithForm returns the same bytes as the payload of another form. Both forms must compress, or neither.
+func (p Payload) WithForm(f Form) Payload {
+	p.Form = f
+	return p
+}
+
 // Shard returns the encoded shard of a row.
 func (p Payload) Shard(block ids.BlockName, row byte) []byte {
 	size := p.partSize()

@@ -9,7 +9,7 @@
 //
 // # Invariants
 //
-//   - A shard's bytes depend only on the block, the form and the row: TestGolden.
+//   - A shard's bytes depend only on the payload and the row: TestGolden.
 //   - Parse accepts only an intact shard of the given block: FuzzParse.
 //
 // # Failure
