@@ -6,8 +6,14 @@ import (
 	"github.com/unum-os/unum/internal/base/testenv"
 )
 
-// together runs a Python program on n1, n2 and n3 at once, with the files of n1. Each waits for the others before it begins.
-func together(program string) string {
+// The ways to start python3 work.py on n1, n2 and n3 at once, with the files of n1.
+const (
+	asSpreadChildren = `printf '%s\n' n2,n3 n1,n3 n1,n2 | xargs -P3 -I{} unum run --on n1 --not-on {} --spread python3 -- sh -c 'python3 work.py && :'`
+	withRootHome     = `printf '%s\n' n1 n2 n3 | xargs -P3 -I{} unum run --on {} --root home python3 work.py`
+)
+
+// together runs a Python program on three nodes. Each waits for the others before it begins.
+func together(launch, program string) string {
 	return `rm -rf /tmp/together; mkdir /tmp/together; cd /tmp/together; cat > work.py <<'PY'
 import os, sqlite3, time
 node = os.uname()[1]
@@ -15,8 +21,7 @@ open("ready." + node, "w").close()
 while not all(os.path.exists("ready." + n) for n in ("n1", "n2", "n3")): time.sleep(0.005)
 ` + program + `
 PY
-printf '%s\n' n2,n3 n1,n3 n1,n2 | xargs -P3 -I{} unum run --on n1 --not-on {} --spread python3 -- sh -c 'python3 work.py && :'
-`
+` + launch + "\n"
 }
 
 func TestSpreadChildrenShareALocalFile(t *testing.T) {
@@ -24,12 +29,13 @@ func TestSpreadChildrenShareALocalFile(t *testing.T) {
 	testenv.Program(t, "/usr/bin/python3")
 	t.Parallel()
 	c := upForSpread(t, 3)
-	c.want(together(`
+	c.want(together(asSpreadChildren, `
 for mode in "a", "a+":
     with open("log", mode, buffering=1) as f:
         for _ in range(200): f.write(node * 500 + "\n")`)+`sort log | uniq -c | awk '{ print $1, length($2) }'`, "400 1000\n400 1000\n400 1000")
 	// Each changes one byte of a page that all have read, so a write-back is likely to undo another node's change.
-	c.want("if { "+together(`
+	for _, launch := range []string{asSpreadChildren, withRootHome} {
+		c.want("if { "+together(launch, `
 import mmap
 with open("array", "ab") as f: f.truncate(4096)
 with open("array", "r+b") as f, mmap.mmap(f.fileno(), 0) as m:
@@ -40,7 +46,8 @@ with open("array", "r+b") as f, mmap.mmap(f.fileno(), 0) as m:
 then test "$(od -An -N4 -tu1 /tmp/together/array | tr -d ' ')" = 0111
 else grep -q 'has overwritten the changes' /tmp/said
 fi && echo complete or failed`, "complete or failed")
-	c.want(together(`
+	}
+	c.want(together(asSpreadChildren, `
 done = 0
 while done < 100:
     db = sqlite3.connect("db", isolation_level=None)

@@ -213,17 +213,17 @@ func (rf *rootFiles) verify(x *exitState) {
 	}
 	if closed(view.Lost()) {
 		rf.fail(root.Node, errs.Line(view.Err()))
-	} else if rf.childMayHaveOverwritten() {
+	} else if rf.mayHaveOverwritten() {
 		rf.fail(root.Node, "and a shared mapping of one of them on this node has overwritten the changes of another node; keep such a file in /unum")
 	}
 }
 
-// childMayHaveOverwritten reports whether the job is a spread child, and a mapping of its view has undone another
-// node's changes since it started. The children of one user share their view and its pages, so all of them count.
-func (rf *rootFiles) childMayHaveOverwritten() bool {
+// mayHaveOverwritten reports whether a mapping of the job's view has undone another node's changes since the job
+// started. The jobs of one user share their view and its pages, so all of them count.
+func (rf *rootFiles) mayHaveOverwritten() bool {
 	rf.j.mu.Lock()
 	defer rf.j.mu.Unlock()
-	return rf.j.rec.Local.Child && rf.view.Overwrites() != rf.overwrites
+	return rf.view.Overwrites() != rf.overwrites
 }
 
 // reopenView is openView for a job of an earlier daemon.
