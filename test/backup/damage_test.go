@@ -41,6 +41,9 @@ func TestBrowsingABackup(t *testing.T) {
 	for dest, script := range map[string]string{"b": encrypted, "plain": plain} {
 		c.OK("(cd "+dest+"/data/$(ls "+dest+"/data | sed -n 1p)\n"+script+"); cmp out/text text; cat out/home/ana/thesis; rm -r out", `"name": "src".*draft\n$`)
 	}
+
+	c.OK(`rm b/backups/$(ls b/data | sed -n 2p).json; unum backup list b; unum backup ls b --identity key /unum/text`,
+		"its manifest is missing.*complete\n.*its manifest is missing.* text\n$")
 }
 
 // From a damaged backup, a path, a volume and the cluster return with all intact files, and never with an older version.

@@ -23,6 +23,20 @@ func (r *Repository) withUnlisted(ctx context.Context, listed []Status) ([]Statu
 	return listed, err
 }
 
+// Unlisted returns the IDs of the backups that List omits because their manifests are missing. A Prune that is running, or
+// was interrupted, adds the backups that it is removing.
+func (r *Repository) Unlisted(ctx context.Context) ([]string, error) {
+	ids, err := r.listedOrPinned(ctx)
+	if err != nil || len(ids) == 0 {
+		return nil, err
+	}
+	listed := make([]Status, len(ids))
+	for i, id := range ids {
+		listed[i].ID = id
+	}
+	return r.unlistedAmong(ctx, listed)
+}
+
 // listForPrune adds to List the unlisted backups that the options keep or name, so that they count as damaged ones.
 func (r *Repository) listForPrune(ctx context.Context, o PruneOptions) ([]Status, error) {
 	all, err := r.List(ctx)

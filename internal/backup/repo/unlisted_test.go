@@ -47,6 +47,9 @@ func TestVerifyReportsAnEarlierBackupWithoutManifest(t *testing.T) {
 	pruned, lost, _ := r.backUp(), r.backUp(), r.backUp() // increments, so the first one's archives outlive it
 	must(r.Prune(t.Context(), PruneOptions{Remove: []string{pruned.ID}}))
 	damages["missing"](r, manifestName(lost.ID))
+	if got := must(r.Unlisted(t.Context())); !slices.Equal(got, []string{lost.ID}) {
+		t.Errorf("the unlisted backups are %v, want %s", got, lost.ID)
+	}
 	all := must(r.Verify(t.Context(), "", nil))
 	if len(all) != 2 || all[0].ID != lost.ID || !errs.Has(all[0].Problem, errs.Corrupt) || all[1].Problem != nil {
 		t.Errorf("got %+v", all)

@@ -70,6 +70,15 @@ needs neither a cluster nor the private key.`,
 	return onDestination(cmd, "list backups in", func(ctx context.Context, in invocation) error { return listBackups(ctx, in, *asJSON) })
 }
 
+// warnOfUnlisted names the backups that a listing omits. They are no rows of it, because a prune may be removing them.
+func warnOfUnlisted(ctx context.Context, in invocation, r *repo.Repository) error {
+	ids, err := r.Unlisted(ctx)
+	for _, id := range ids {
+		in.Notef("backup %s is left out, because its manifest is missing; unless a prune is removing it, unum backup restore --backup %[1]s restores it", id)
+	}
+	return err
+}
+
 func listBackups(ctx context.Context, in invocation, asJSON bool) error {
 	r, err := in.repository()
 	if err != nil {
@@ -83,6 +92,9 @@ func listBackups(ctx context.Context, in invocation, asJSON bool) error {
 		return err
 	} else if m != nil {
 		in.Notef("backup %s is unfinished; unless it is still running, unum backup create resumes it", m.ID)
+	}
+	if err := warnOfUnlisted(ctx, in, r); err != nil {
+		return err
 	}
 	rows := []backupJSON{}
 	for _, s := range all {

@@ -73,6 +73,11 @@ The command needs no cluster. Owners are cluster UIDs and GIDs.`,
 		if l.Repository, l.Keys, err = in.withKeys(); err != nil {
 			return err
 		}
+		if *id == "" {
+			if err := warnOfUnlisted(ctx, in, l.Repository); err != nil {
+				return err
+			}
+		}
 		entries, err := l.List(ctx, *id, path)
 		if in.End(); err != nil && len(entries) == 0 {
 			return err
