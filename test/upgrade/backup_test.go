@@ -59,12 +59,14 @@ func backUpEachStage(old backupSite, now string) {
 	mixed.ok(`age-keygen -o key; unum volume create v; unum volume set v --quota 500M; echo content > /unum/v/f
 		unum user add ana --uid 4001; echo hidden | unum secret set token; scontrol create PartitionName=short Nodes=ALL Default=YES MaxTime=90
 		cd /unum; sbatch --hold -J waiting --wrap true; unum schedule add @yearly --name yearly -- true`, "")
-	for _, use := range []string{movable, "sbatch --movable --wrap true", "unum submit --movable true"} {
-		mixed.fails("cd /unum; "+use, needsFinalize)
-	}
 	installed := old
 	installed.bin = now // the daemon of n1 is still old
-	installed.fails(movable, needsFinalize)
+	for _, use := range []string{movable, "sbatch --movable --wrap true", "unum submit --movable=no true", "unum schedule add @daily --movable=no -- true"} {
+		mixed.fails("cd /unum; "+use, needsFinalize)
+		installed.fails("cd /unum; "+use, needsFinalize)
+	}
+	mixed.fails("unum run --movable=no true", needsFinalize)
+	installed.fails("unum run --movable=no true", `does not support "run --movable"`)
 	old.ok("create by-old", "")
 	mixed.ok("create by-new", "")
 	old.ok("head -c 1M /dev/urandom > /unum/v/a; create shared", `\(full`)

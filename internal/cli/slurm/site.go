@@ -15,7 +15,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/hostlist"
-	"github.com/unum-os/unum/internal/cluster/clusterversion"
+	"github.com/unum-os/unum/internal/cli/submit"
 	"github.com/unum-os/unum/internal/control/api"
 )
 
@@ -67,7 +67,7 @@ func (c *call) changeSite(ctx context.Context, op api.ChangeSiteRequest_Op, key,
 			err = editPartition(p, settings)
 		}
 		if err == nil && edits && p.Movable {
-			err = c.checkDaemonKnowsMovable(ctx)
+			err = c.ask(ctx, func(ctx context.Context) error { return submit.CheckDaemonKnowsMovable(ctx, c.client) })
 		}
 	case "licensename":
 		l := &api.License{Name: name}
@@ -98,21 +98,6 @@ func (c *call) changeSite(ctx context.Context, op api.ChangeSiteRequest_Op, key,
 			_, err = fmt.Fprintln(c.out, "Reservation updated.")
 		}
 		return err
-	})
-}
-
-// movableMinor is the minor version of the control API that adds Partition.Movable.
-const movableMinor = 38
-
-// checkDaemonKnowsMovable refuses a daemon of release 0.4, which would accept the change and ignore Movable. Such a
-// daemon runs beside this program between the installation of a package and the restart.
-func (c *call) checkDaemonKnowsMovable(ctx context.Context) error {
-	return c.ask(ctx, func(ctx context.Context) error {
-		daemon, err := c.client.Node.Version(ctx, &api.VersionRequest{})
-		if err != nil || daemon.Minor >= movableMinor {
-			return err
-		}
-		return clusterversion.Release04.Require(clusterversion.MovableJobs)
 	})
 }
 

@@ -132,7 +132,9 @@ func (k *Call) open() error {
 		return err
 	}
 	verb := jobapi.Verb
-	if k.ask.Limit {
+	if k.ask.Movable != 0 {
+		verb = jobapi.VerbMovable
+	} else if k.ask.Limit {
 		verb = jobapi.VerbLimited
 	} else if k.ask.Program.Child != nil {
 		verb = jobapi.VerbChild

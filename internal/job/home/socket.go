@@ -19,6 +19,7 @@ func (h *Home) Register(s *socket.Server) {
 	run := RunHandler(Confine, h.Run)
 	s.Handle(jobapi.Verb, run)
 	s.Handle(jobapi.VerbLimited, run)
+	s.Handle(jobapi.VerbMovable, run)
 	s.Handle(jobapi.VerbChild, run)
 	s.Handle(jobapi.VerbStayed, h.serveStayed)
 	s.Handle(jobapi.VerbPipe, h.servePipe)

@@ -33,6 +33,9 @@ const Verb = "run"
 // VerbLimited replaces Verb for an Ask with Limit. A daemon that would ignore that field refuses this verb.
 const VerbLimited = "run --limit"
 
+// VerbMovable replaces Verb and VerbLimited for an Ask with Movable, for the same reason.
+const VerbMovable = "run --movable"
+
 // VerbSettle is the verb that makes safe what programs on this node have written to the
 // tree, and answers nothing else than that.
 const VerbSettle = "settle"
