@@ -26,6 +26,11 @@ func TestLaptopsOfAnotherRelease(t *testing.T) {
 	current := restartWith(old, "n2", now)
 	old.OfflineVolume("v", "echo start > f", "n2")
 	useLaptop(current, "n2", "v")
+	for _, command := range []string{"run", "submit"} { // the old home would ignore the option
+		if said := current.RunAsAna("n2", "v", "! UNUM "+command+" --movable=no true 2>&1"); !strings.Contains(said, "unum upgrade finalize") {
+			t.Errorf("unum %s --movable: %s", command, said)
+		}
+	}
 
 	// The local copy goes back to the old release, with a change that it has not sent yet.
 	old.GoOffline("n2", "v")
