@@ -76,7 +76,7 @@ var (
 	// PageChecksums: 0.4 refuses the segments whose records have them.
 	PageChecksums = declare("page-checksums", Release05, "storing a checksum for each page of a block")
 	// ShardCompressor: 0.4 compresses a block to other bytes, and would leave a stripe of both kinds undecodable.
-	ShardCompressor = declare("shard-compressor", Release05, "converting the blocks of compressed volumes to stripes")
+	ShardCompressor = declare("shard-compressor", Release05, "compressing erasure-coded data")
 	// EngineAPI: 0.4 would start such a container without the socket, and erase the labels when it changes a service.
 	EngineAPI = declare("engine-api", Release05, "giving containers Docker's socket and labels")
 )

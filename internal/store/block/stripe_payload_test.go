@@ -28,7 +28,7 @@ func (s *striped) putForeignShards(name ids.BlockName, holders ...ids.Node) {
 // payloads counts the shards of each payload.
 func (s *striped) payloads(name ids.BlockName) map[erasure.Source]int {
 	s.t.Helper()
-	shards, err := s.nodes[1].census.fetchShards(s.t.Context(), name, s.stored(name))
+	shards, err := s.nodes[s.replicas[0]].census.fetchShards(s.t.Context(), name, s.stored(name))
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -138,30 +138,38 @@ func TestChangeOfLayoutKeepsThePayload(t *testing.T) {
 	})
 }
 
+// The other release's holders may have begun the new stripe, and so have no wants left.
 func TestCopiesProtectABlockWhoseCompressionWaits(t *testing.T) {
-	inBubble(t, 4, func(t *testing.T, s *striped) {
-		s.layout(twoOne, false)
-		name := s.write(0, compressible)
-		s.converge()
-		finalize := s.beginUpgrade()
-		s.layout(twoOne, true)
-		s.converge()
-		if got := s.payloads(name); len(got) != 1 {
-			t.Fatalf("the payloads are %v", got)
-		}
-		s.expect(0, 3)
-		s.remove(s.placement().Stripe(0, name).Holders[0])
-		s.converge()
-		s.expect(3, 2)
-		finalize()
-		s.converge()
-		s.expect(0, 3)
-		for source := range s.payloads(name) {
-			if !source.Compressed {
-				t.Errorf("the payload is %+v", source)
-			}
-		}
-	})
+	for begun := range fourTwo.K {
+		t.Run(fmt.Sprint(begun), func(t *testing.T) {
+			inBubble(t, 8, func(t *testing.T, s *striped) {
+				s.layout(fourTwo, false)
+				name := s.write(0, compressible)
+				s.converge()
+				finalize := s.beginUpgrade()
+				s.layout(fourTwo, true)
+				stripe := s.placement().Stripe(0, name)
+				s.putForeignShards(name, stripe.Holders[:begun]...)
+				s.converge()
+				h := s.stored(name)
+				if h.count(0) <= fourTwo.M || h.count(stripe.Form) != begun {
+					t.Fatalf("before finalization, the block has %v", h.pieces)
+				}
+				s.remove(stripe.Holders[begun : begun+2]...)
+				s.converge()
+				if h := s.stored(name); h.count(0) <= fourTwo.M {
+					t.Fatalf("after the loss of two nodes, the block has %v", h.pieces)
+				}
+				finalize()
+				s.converge()
+				s.converge()
+				s.expect(0, 6)
+				if got := s.payloads(name); len(got) != 1 {
+					t.Errorf("the payloads are %v", got)
+				}
+			})
+		})
+	}
 }
 
 // A node can fail between the decision to rebuild a shard and the rebuilding.

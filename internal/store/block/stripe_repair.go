@@ -20,7 +20,7 @@ const (
 	fetchCopy         // repair
 	rebuildShard      // repair, or a change of layout
 	awaitPieces       // too few pieces are reachable
-	convertCopy       // copies or an earlier layout protect the block, so its shard can wait
+	convertCopy       // the copies protect the block, so its shard can wait
 )
 
 // repairs reports whether the duty belongs on repair's list.
@@ -29,21 +29,33 @@ func (d duty) repairs() bool { return d != noDuty && d != convertCopy }
 // dutyFor decides about a block of a striped volume.
 func (ls *localStore) dutyFor(place *placement.Map, v ids.Volume, name ids.BlockName, h holdings) duty {
 	replicated, stripe, layout := h.count(0) > 0, place.Stripe(v, name), place.Layout(v)
-	// Such a stripe waits for the end of an upgrade. If the earlier layout loses its redundancy meanwhile, copies protect the block.
-	deferred := !ls.mayCompress(stripe.Form) && !h.hasCompressedStripe()
+	deferred := !ls.mayCompress(stripe.Form) && !h.hasCompressedStripe() // until an upgrade is finalized
 	switch {
 	case !place.Striped(v) || h.complete(stripe):
 		return noDuty
 	case h.strength() == 0:
 		return awaitPieces
-	case (replicated || deferred && h.strength() == 1) && ls.lacksCopy(place, v, name):
+	case replicated && ls.lacksCopy(place, v, name):
 		return fetchCopy
 	case !ls.lacksShard(place, v, name):
 		return noDuty
+	case deferred && !ls.cfg.Local.Has(name) && slices.Contains(h.interimKeepers(stripe, layout), ls.cfg.Self):
+		return fetchCopy
 	case !deferred && layout.DependsOnShards(h.count(0), h.count(stripe.Form)):
 		return rebuildShard
 	}
 	return convertCopy
+}
+
+// interimKeepers returns the holders that keep a copy of a block while a change of its layout is deferred. Nobody repairs
+// the shards of the earlier layout, so the block needs M+1 copies. The holders that lack their shards provide them, because
+// only they are sure to have an open want. Fewer than K holders have a shard, so there are enough.
+func (h holdings) interimKeepers(s placement.Stripe, l erasure.Layout) []ids.Node {
+	if !slices.ContainsFunc(h.pieces, func(p piece) bool { return p.Form != 0 && p.Form != s.Form }) {
+		return nil
+	}
+	lacking := slices.DeleteFunc(slices.Clone(s.Holders), func(n ids.Node) bool { return h.hasShard(s, n) })
+	return lacking[:min(len(lacking), l.M+1)]
 }
 
 // consistsOfShards reports whether a block of a striped volume certainly needs no copy on this node.

@@ -7,6 +7,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/control/api"
@@ -96,6 +97,9 @@ func (sv *Service) Set(ctx context.Context, req *api.SetVolumeRequest) (*api.Set
 	var layout erasure.Layout
 	if err == nil && req.Ec != nil {
 		layout, err = sv.checkLayout(ctx, v, req)
+	}
+	if was := sv.cfg.Catalog.Settings(v.ID); err == nil && req.GetCompress() && !was.Compressed && was.EC.Valid() && (req.Ec == nil || layout.Valid()) {
+		err = sv.cfg.Catalog.Version().Require(clusterversion.ShardCompressor) // until then, full copies would join the stripes
 	}
 	if err != nil {
 		return fail(err)
