@@ -90,3 +90,22 @@ func TestServiceConnectionsSurviveALostQuorum(t *testing.T) {
 		t.Errorf("after a takeover of the replica, the client got %q", got)
 	}
 }
+
+// A node with a stalled disk keeps its session, so nobody replaces its replicas. They must therefore keep running, also
+// those that the daemon has adopted from an earlier one.
+func TestAdoptedReplicaRunsWhileItsDiskIsStalled(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Services)
+	t.Parallel()
+	c := harness.Up(t, 3)
+	c.Must("n1", "cd /; UNUM service create clock -- sh -c 'while sleep 0.1; do echo >> /run/ticks; done'")
+	host := c.HostOf("n1", "clock", "")
+	c.Lab("restart", "--planned", host)
+	c.AwaitHealthy(t, "after the restart", harness.ThreeNodes...)
+	c.Lab("stall-disk", host)
+	defer c.Lab("heal")
+	c.Must(host, ": > /run/ticks")
+	harness.Until(t, "the replica outlasts the 30 s by which the restart has extended its lease", harness.HangLimit, func() bool {
+		_, code := c.Sh(host, "test $(wc -l < /run/ticks) -ge 350")
+		return code == 0
+	})
+}

@@ -1,7 +1,9 @@
 package shim
 
 import (
+	"cmp"
 	"encoding/binary"
+	"os"
 	"sync"
 	"time"
 
@@ -99,7 +101,7 @@ func (p *permit) enforce() {
 	}
 }
 
-// follow takes renewals from LeaseFile, and thaws the job.
+// follow takes renewals from the job's directory, and thaws the job.
 func (p *permit) follow() {
 	for {
 		select {
@@ -108,7 +110,11 @@ func (p *permit) follow() {
 		case <-p.changed:
 		case <-time.After(min(max(p.until().Sub(clock.Now())/2, frozenLook), leaseLook)):
 		}
-		p.extend(p.s.noted())
+		end := p.s.lockedLease()
+		if end == 0 { // reading the file can block on a stalled disk
+			end = p.s.noted()
+		}
+		p.extend(end)
 		p.thaw()
 	}
 }
@@ -136,6 +142,28 @@ func (p *permit) thaw() {
 // held reports whether the daemon has frozen a detached job for a reason of its own.
 func (s *shim) held() bool {
 	return s.dir >= 0 && (unix.Faccessat(s.dir, SuspendedFile, unix.F_OK, 0) == nil || unix.Faccessat(s.dir, PausedFile, unix.F_OK, 0) == nil)
+}
+
+// LockLease extends the lease of a job whose shim has lost its link, without writing to the disk. The end of the lease is
+// the length of a read lock on the job's directory. The lock ends when dir is closed, so LeaseFile must follow it.
+func LockLease(dir *os.File, end int64) error {
+	conn, err := dir.SyscallConn()
+	if err != nil {
+		return err
+	}
+	closed := conn.Control(func(fd uintptr) {
+		err = unix.FcntlFlock(fd, unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_RDLCK, Len: end})
+	})
+	return cmp.Or(closed, err)
+}
+
+// lockedLease returns the end of the lease that a daemon has set with LockLease, or 0.
+func (s *shim) lockedLease() int64 {
+	lock := unix.Flock_t{Type: unix.F_WRLCK}
+	if s.dir < 0 || unix.FcntlFlock(uintptr(s.dir), unix.F_OFD_GETLK, &lock) != nil || lock.Type != unix.F_RDLCK {
+		return 0
+	}
+	return lock.Len
 }
 
 // noted returns the content of LeaseFile, or 0.

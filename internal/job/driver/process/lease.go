@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"os"
 	"path/filepath"
+	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/job/shim"
@@ -58,15 +59,46 @@ func (t *task) InheritedLease() clock.Instant {
 	return now + clock.Instant(int64(binary.LittleEndian.Uint64(b))-deadline(now))
 }
 
-// Renew uses a file, because the link has ended with the earlier daemon.
+// leaseWriteWait bounds the wait for a write of the lease file. It is well below the interval between two renewals.
+const leaseWriteWait = 200 * time.Millisecond
+
+// Renew uses the job's directory, because the link has ended with the earlier daemon. The lock works while the disk is
+// stalled. The job would otherwise freeze on a node that keeps its session, and no other node would take it over.
+// The file outlives this daemon, and is all that a shim of release 0.4 reads.
 func (r *recovered) Renew(until clock.Instant) error {
-	r.prepareThaw(r.extend(0))
-	r.extend(until)
-	f, err := os.OpenFile(filepath.Join(r.dir, shim.LeaseFile), os.O_WRONLY|os.O_CREATE, 0o600)
+	known, mayWrite := r.extend(0), r.writingLease.CompareAndSwap(false, true)
+	if mayWrite {
+		known = r.writtenLease // a shim of 0.4 may have frozen the job during a slow write
+	}
+	r.prepareThaw(known)
+	end := r.extend(until)
+	lockErr := shim.LockLease(r.leaseDir, end)
+	if !mayWrite {
+		return lockErr
+	}
+	r.writtenLease = end
+	written := make(chan error, 1)
+	go func() {
+		err := writeLease(r.dir, end)
+		r.writingLease.Store(false)
+		written <- err
+	}()
+	select {
+	case err := <-written:
+		if lockErr != nil { // otherwise a disk that has become read-only would count as a lapse
+			return err
+		}
+	case <-time.After(leaseWriteWait):
+	}
+	return lockErr
+}
+
+func writeLease(dir string, end int64) error {
+	f, err := os.OpenFile(filepath.Join(dir, shim.LeaseFile), os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	_, err = f.WriteAt(binary.LittleEndian.AppendUint64(nil, uint64(deadline(until))), 0)
+	_, err = f.WriteAt(binary.LittleEndian.AppendUint64(nil, uint64(end)), 0)
 	return err
 }

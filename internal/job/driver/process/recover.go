@@ -6,6 +6,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -28,6 +29,10 @@ type recovered struct {
 	*task
 	handle driver.Handle
 	pidfd  int // of the shim, if it was alive; Wait closes it
+
+	leaseDir     *os.File    // the job's directory, for shim.LockLease, or nil; Wait closes it
+	writingLease atomic.Bool // a write of the lease file has not returned
+	writtenLease int64       // the end of the lease in the latest write; guarded by writingLease
 }
 
 // Recover implements driver.Driver.
@@ -57,12 +62,14 @@ func (d *Driver) Recover(id ids.Job, dir string, h driver.Handle) (driver.Task, 
 			}
 		}
 	}
+	var leaseDir *os.File
 	if t.proc == nil {
 		h.Program = 0 // the PID may have been reused
 	} else {
 		t.recoverBinding(h.PID)
+		leaseDir, _ = os.Open(dir) // without it, Renew has only the file
 	}
-	return &recovered{t, h, pidfd}, t.proc != nil
+	return &recovered{task: t, handle: h, pidfd: pidfd, leaseDir: leaseDir}, t.proc != nil
 }
 
 func (r *recovered) Signal(tell jobapi.Tell) error {
@@ -80,6 +87,7 @@ func (r *recovered) Wait(ctx context.Context, _ func(*jobapi.Stopped)) (driver.E
 	if r.proc != nil {
 		r.pidLock = r.d.pids.holderOf(r.proc.Pid)
 		defer unix.Close(r.pidfd)
+		defer r.leaseDir.Close()
 		stopWatching := r.watch()
 		ended := awaitPidfd(ctx, r.pidfd)
 		stopWatching()
