@@ -1,6 +1,8 @@
 package catalog
 
 import (
+	"bytes"
+	"compress/gzip"
 	"fmt"
 	"math/rand/v2"
 	"reflect"
@@ -35,6 +37,28 @@ func TestTableFitsItsKey(t *testing.T) {
 		if got := parseTable(value[:len(value)-1]); got.Nodes != nil {
 			t.Errorf("a truncated value yields %d nodes", len(got.Nodes))
 		}
+	}
+}
+
+// Another release's gzip can give other bytes for the same table.
+func TestUnchangedTableIsParsedOnce(t *testing.T) {
+	var cat Catalog
+	read := func(value []byte) placement.Table {
+		table, err := cat.readTable(func(string) (state.Key, error) { return state.Key{Value: value}, nil })
+		if err != nil {
+			t.Fatal(err)
+		}
+		return table
+	}
+	var foreign bytes.Buffer
+	w := gzip.NewWriter(&foreign)
+	w.Write(EncodeTable(largeTable(5, 1)))
+	w.Close()
+	if first, second := read(foreign.Bytes()), read(foreign.Bytes()); &first.Nodes[0] != &second.Nodes[0] {
+		t.Error("the same value was parsed again")
+	}
+	if got := read(TableValue(largeTable(6, 1))); len(got.Nodes) != 6 {
+		t.Errorf("a changed value yields %d nodes, want 6", len(got.Nodes))
 	}
 }
 
