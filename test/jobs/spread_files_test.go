@@ -14,7 +14,7 @@ const (
 
 // together runs a Python program on three nodes. Each waits for the others before it begins.
 func together(launch, program string) string {
-	return `rm -rf /tmp/together; mkdir /tmp/together; cd /tmp/together; cat > work.py <<'PY'
+	return `rm -rf /mnt/together; mkdir /mnt/together; cd /mnt/together; cat > work.py <<'PY'
 import os, sqlite3, time
 node = os.uname()[1]
 open("ready." + node, "w").close()
@@ -29,6 +29,7 @@ func TestSpreadChildrenShareALocalFile(t *testing.T) {
 	testenv.Program(t, "/usr/bin/python3")
 	t.Parallel()
 	c := upForSpread(t, 3)
+	c.Must("n1", "mount -t tmpfs -o mode=1777 local /mnt") // a job with --root home has its own node's /tmp
 	c.want(together(asSpreadChildren, `
 for mode in "a", "a+":
     with open("log", mode, buffering=1) as f:
@@ -43,7 +44,7 @@ with open("array", "r+b") as f, mmap.mmap(f.fileno(), 0) as m:
     open("read." + node, "w").close()
     while not all(os.path.exists("read." + n) for n in ("n1", "n2", "n3")): time.sleep(0.005)
     m[int(node[1])] = 1`)+`} > /tmp/said 2>&1
-then test "$(od -An -N4 -tu1 /tmp/together/array | tr -d ' ')" = 0111
+then test "$(od -An -N4 -tu1 /mnt/together/array | tr -d ' ')" = 0111
 else grep -q 'has overwritten the changes' /tmp/said
 fi && echo complete or failed`, "complete or failed")
 	}
