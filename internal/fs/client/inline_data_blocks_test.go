@@ -288,12 +288,12 @@ func TestMovedBetweenPages(t *testing.T) {
 	}
 	a.Release(ino, fh, 0, false)
 	b := w.client(2)
-	pages := 0
+	var pages atomic.Int32 // the client also fetches in the background
 	late := func(_ ids.Node, m string) error {
 		if m != server.MethodExtents {
 			return nil
 		}
-		if pages++; pages == 1 {
+		if pages.Add(1) == 1 {
 			at, err := w.st.GetAttr(ino)
 			w.ok(err)
 			name, err := w.b.Put(w.ctx, want[first*piece:])
@@ -311,7 +311,7 @@ func TestMovedBetweenPages(t *testing.T) {
 	w.write(b, ino, fh, 20*piece, []byte("new"))
 	w.ok(b.Fsync(w.ctx, who, ino, fh, false))
 	w.same(b, ino, want)
-	if pages < 2 || w.inside(ino) > first*piece+3 {
-		t.Errorf("%d pages, %d bytes inside", pages, w.inside(ino))
+	if pages.Load() < 2 || w.inside(ino) > first*piece+3 {
+		t.Errorf("%d pages, %d bytes inside", pages.Load(), w.inside(ino))
 	}
 }
