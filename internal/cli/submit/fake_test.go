@@ -77,6 +77,10 @@ func (jobs fakeJobs) Wait(context.Context, *api.WaitRequest) (*api.WaitResponse,
 	return &api.WaitResponse{Job: end.(*api.Job)}, nil
 }
 
+func (*fake) Version(context.Context, *api.VersionRequest) (*api.VersionResponse, error) {
+	return &api.VersionResponse{Major: api.Major, Minor: api.Minor}, nil
+}
+
 func (*fake) Status(context.Context, *api.StatusRequest) (*api.StatusResponse, error) {
 	return &api.StatusResponse{Node: 2, Members: []*api.Member{{}, {}, {}}}, nil
 }
