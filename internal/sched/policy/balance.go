@@ -33,6 +33,9 @@ const (
 	settleCosts = 5
 	// settleAge is the same as a part of the job's age, so that old jobs do not follow every change of the load.
 	settleAge = 0.25
+	// settleAgain is the least that a job stays after its second move and each later one. A first move may prove wrong
+	// and is soon corrected, but a young job would otherwise follow a shifting load from node to node.
+	settleAgain = time.Minute
 	// settleMost is the longest that a job must stay.
 	settleMost = 600 * time.Second
 	// steadyLooks is at how many looks in a row a move must have been worth it.
@@ -127,6 +130,9 @@ func (j *Running) young(wants float64) bool {
 
 // settling reports whether a job has moved too recently to move again. A move takes so many seconds.
 func (j *Running) settling(cost float64) bool {
+	if j.Moves > 1 && j.Here < settleAgain {
+		return true
+	}
 	return j.Moves > 0 && j.Here.Seconds() < min(max(settleCosts*cost, settleAge*(j.Age+j.Waited)), settleMost.Seconds())
 }
 
