@@ -55,6 +55,8 @@ type Meta struct {
 	Guest bool `cbor:"15,keyasint,omitempty"`
 	// Expired says that the job was told to end for its time limit, so its exit status does not count.
 	Expired bool `cbor:"16,keyasint,omitempty"`
+	// ReadsLeaseLock is that of driver.Handle.
+	ReadsLeaseLock bool `cbor:"17,keyasint,omitempty"`
 	// Driver is that of proto.Launch.
 	Driver string `cbor:"50,keyasint,omitempty"`
 	// Whole says in a copy (package logcopy) where the output ends for good: a loss of power may cut the copy short.
@@ -100,7 +102,7 @@ func Write(dir string, mt Meta) error {
 
 // Handle returns what identifies the job's task to its driver.
 func (mt *Meta) Handle() driver.Handle {
-	h := driver.Handle{PID: mt.Shim, Program: mt.PGID, PastCPU: time.Duration(mt.Past)}
+	h := driver.Handle{PID: mt.Shim, Program: mt.PGID, PastCPU: time.Duration(mt.Past), ReadsLeaseLock: mt.ReadsLeaseLock}
 	if mt.Boot == clock.BootID() {
 		h.Born, h.ProgramBorn = mt.Born, mt.Since
 	}
@@ -110,4 +112,5 @@ func (mt *Meta) Handle() driver.Handle {
 // SetHandle is the inverse of Handle.
 func (mt *Meta) SetHandle(h driver.Handle) {
 	mt.Shim, mt.Born, mt.PGID, mt.Since, mt.Past, mt.Boot = h.PID, h.Born, h.Program, h.ProgramBorn, int64(h.PastCPU), clock.BootID()
+	mt.ReadsLeaseLock = h.ReadsLeaseLock
 }

@@ -66,31 +66,25 @@ const leaseWriteWait = 200 * time.Millisecond
 // stalled. The job would otherwise freeze on a node that keeps its session, and no other node would take it over.
 // The file outlives this daemon, and is all that a shim of release 0.4 reads.
 func (r *recovered) Renew(until clock.Instant) error {
-	known, mayWrite := r.extend(0), r.writingLease.CompareAndSwap(false, true)
-	if mayWrite {
-		known = r.writtenLease // a shim of 0.4 may have frozen the job during a slow write
-	}
-	r.prepareThaw(known)
+	r.prepareThaw(r.extend(0))
 	end := r.extend(until)
-	lockErr := shim.LockLease(r.leaseDir, end)
-	if !mayWrite {
-		return lockErr
+	if r.leaseDir == nil || shim.LockLease(r.leaseDir, end) != nil {
+		return writeLease(r.dir, end)
 	}
-	r.writtenLease = end
-	written := make(chan error, 1)
+	if !r.writingLease.CompareAndSwap(false, true) {
+		return nil
+	}
+	written := make(chan struct{})
 	go func() {
-		err := writeLease(r.dir, end)
+		_ = writeLease(r.dir, end) // the lock has renewed the lease, even on a disk that has become read-only
 		r.writingLease.Store(false)
-		written <- err
+		close(written)
 	}()
 	select {
-	case err := <-written:
-		if lockErr != nil { // otherwise a disk that has become read-only would count as a lapse
-			return err
-		}
+	case <-written:
 	case <-time.After(leaseWriteWait):
 	}
-	return lockErr
+	return nil
 }
 
 func writeLease(dir string, end int64) error {

@@ -5,12 +5,15 @@ import (
 	"errors"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"testing"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/job/driver"
+	"github.com/unum-os/unum/internal/job/shim"
 )
 
 // noHandlesEnv makes TestRecover run in a process whose os.Process values have no pidfd.
@@ -59,6 +62,29 @@ func TestRecover(t *testing.T) {
 	<-task.Done()
 	if _, alive := d.Recover(1, dir, h); alive {
 		t.Error("the shim has survived")
+	}
+}
+
+// A renewal counts only if the shim can see it. Otherwise the job's freeze would be charged to its time limit.
+func TestRenewalWithoutLeaseFile(t *testing.T) {
+	sleeper := exec.Command("sleep", "1000")
+	if err := sleeper.Start(); err != nil {
+		t.Fatal(err)
+	}
+	defer sleeper.Wait()
+	defer sleeper.Process.Kill()
+	d, dir, pid := openDriver(t, os.DevNull), t.TempDir(), sleeper.Process.Pid
+	if err := os.Mkdir(filepath.Join(dir, shim.LeaseFile), 0o700); err != nil { // every write of the file now fails
+		t.Fatal(err)
+	}
+	for _, readsLock := range []bool{false, true} {
+		task, _ := d.Recover(1, dir, driver.Handle{PID: pid, Born: born(pid), ReadsLeaseLock: readsLock})
+		if err := task.Renew(clock.Now().Add(time.Minute)); (err == nil) != readsLock {
+			t.Errorf("the shim reads the lock: %v, but the renewal returns %v", readsLock, err)
+		}
+		if got := task.Handle().ReadsLeaseLock; got != readsLock {
+			t.Errorf("the shim reads the lock: %v, but the next daemon would learn %v", readsLock, got)
+		}
 	}
 }
 
