@@ -93,8 +93,10 @@ func (gc *Collector) unconfirmedStripes(ctx context.Context, place *placement.Ma
 		}
 	}
 	for i, name := range names {
-		if mixed[i] {
-			gc.reconcileStripe(ctx, name, place.Stripe(v, name).Holders)
+		if mixed[i] { // the next collection finds the result
+			if err := gc.recomputeShards(ctx, name, place.Stripe(v, name).Holders); err != nil {
+				gc.log.Warn("keeping a block's copies because its shards have different payloads", "block", short(name), "err", err)
+			}
 		}
 		if confirmed[i] < place.Layout(v).Width() {
 			out = append(out, name)

@@ -60,15 +60,18 @@ func (rd *reader) decodeStripes(name ids.BlockName, shards map[piece]erasure.Sha
 	return block, payloads
 }
 
-// hasMixedPayloads reports whether the shards of a form come from more than one payload.
-func hasMixedPayloads(shards map[piece]erasure.Shard, form erasure.Form) bool {
-	sources := map[erasure.Source]bool{}
-	for _, s := range shards {
-		if s.Form == form {
-			sources[s.Source] = true
+// sharedPayload returns the decoded payload from which shards of a form must be cut: the form's own, or else, if the form
+// compresses, that of an earlier layout which does.
+func sharedPayload(payloads map[erasure.Form]erasure.Payload, form erasure.Form) (_ erasure.Payload, ok bool) {
+	if payload, ok := payloads[form]; ok || !form.Compresses() {
+		return payload, ok
+	}
+	for _, f := range slices.Sorted(maps.Keys(payloads)) {
+		if f.Compresses() {
+			return payloads[f].WithForm(form), true
 		}
 	}
-	return len(sources) > 1
+	return erasure.Payload{}, false
 }
 
 // hasCompressedStripe reports whether some form that compresses has enough shards to give their payload.
@@ -99,14 +102,12 @@ func (pm *pieceMaker) choosePayload(ctx context.Context, name ids.BlockName, for
 	}
 	var shards map[piece]erasure.Shard
 	var failed error
-	if h.hasCompressedStripe() || !h.sawAll() {
+	if h.count(form) > 0 || h.hasCompressedStripe() || !h.sawAll() {
 		shards, failed = pm.census.fetchShards(ctx, name, h)
 	}
 	_, payloads := pm.reader.decodeStripes(name, shards)
-	for _, f := range append([]erasure.Form{form}, slices.Sorted(maps.Keys(payloads))...) {
-		if payload, ok := payloads[f]; ok && f.Compresses() {
-			return payload.WithForm(form), nil
-		}
+	if payload, ok := sharedPayload(payloads, form); ok {
+		return payload, nil
 	}
 	if failed != nil && h.hasCompressedStripe() {
 		return erasure.Payload{}, failed
@@ -115,22 +116,32 @@ func (pm *pieceMaker) choosePayload(ctx context.Context, name ids.BlockName, for
 		return erasure.Payload{}, errs.E(errs.Unavailable, "make shard", short(name), "compressing it must wait until the upgrade is finalized")
 	}
 	own := erasure.NewPayload(form, got.data)
-	for _, s := range shards {
-		if s.Form == form && s.Source != own.Source && !h.sawAll() {
-			return erasure.Payload{}, errs.E(errs.Unavailable, "make shard", short(name), "an earlier release made the other shards, and too few of them are reachable")
+	var foreign []ids.Node
+	for p, s := range shards {
+		if s.Form == form && s.Source != own.Source {
+			foreign = append(foreign, p.node)
 		}
 	}
-	return own, nil
+	switch {
+	case len(foreign) == 0:
+		return own, nil
+	case !h.sawAll():
+		return erasure.Payload{}, errs.E(errs.Unavailable, "make shard", short(name), "an earlier release made the other shards, and too few of them are reachable")
+	}
+	// Repair would count a stripe of two payloads as complete, so the other shards change first. The next attempt checks them.
+	slices.Sort(foreign)
+	err := pm.recomputeShards(ctx, name, foreign)
+	return erasure.Payload{}, cmp.Or[error](err, errs.E(errs.Unavailable, "make shard", short(name), "the shards that an earlier release made are being replaced"))
 }
 
-// reconcileStripe has each holder replace its shard if that does not fit the others. The next collection finds the result.
-func (gc *Collector) reconcileStripe(ctx context.Context, name ids.BlockName, holders []ids.Node) {
+// recomputeShards has each of some nodes replace its shard of a block if that does not fit the others.
+func (e *env) recomputeShards(ctx context.Context, name ids.BlockName, nodes []ids.Node) error {
 	ctx, cancel := context.WithTimeout(ctx, checkTime)
 	defer cancel()
-	for _, n := range holders {
-		if _, err := gc.cfg.RPC.Call(ctx, n, methodRecompute, nameMsg{Name: name}, nil, nil); err != nil {
-			gc.log.Warn("keeping a block's copies because its shards have different payloads", "block", short(name), "peer", n, "err", err)
-			return
+	for _, n := range nodes {
+		if _, err := e.cfg.RPC.Call(ctx, n, methodRecompute, nameMsg{Name: name}, nil, nil); err != nil {
+			return errs.Wrap(err, "replace the shard on", n.String())
 		}
 	}
+	return nil
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -181,6 +182,67 @@ func TestNoShardOfAnotherPayloadWhileANodeIsAbsent(t *testing.T) {
 		s.locked(func() { s.dead[2] = true })
 		if _, _, err := s.nodes[3].Converter.maker.makeShard(t.Context(), 0, name, twoOne.Form(true)); !errs.Has(err, errs.Unavailable) {
 			t.Errorf("got %v, and the payloads %v", err, s.payloads(name))
+		}
+	})
+}
+
+// Repair counts a stripe as complete without reading it, so a node that leaves may take the last other pieces with it.
+func TestRepairCompletesNoStripeWithAnotherPayload(t *testing.T) {
+	for foreign := 1; foreign < fourTwo.K; foreign++ {
+		t.Run(fmt.Sprint(foreign), func(t *testing.T) {
+			inBubble(t, 6, func(t *testing.T, s *striped) {
+				s.layout(fourTwo, false)
+				name := s.write(0, compressible)
+				s.converge()
+				s.layout(fourTwo, true)
+				stripe := s.placement().Stripe(0, name)
+				s.putForeignShards(name, stripe.Holders[:foreign]...)
+				for range 2 { // without a collection, which would reconcile the payloads
+					for _, id := range stripe.Holders[foreign:] {
+						s.build(id)
+					}
+				}
+				if got := s.payloads(name); len(got) != 2 || !s.stored(name).complete(stripe) { // one of each layout
+					t.Errorf("the payloads are %v, in %v", got, s.stored(name).pieces)
+				}
+			})
+		})
+	}
+}
+
+// A few copies do not protect a block whose earlier shards nobody repairs, so a node that leaves must wait for the new ones.
+func TestChangeOfLayoutWithFewCopiesIsARepair(t *testing.T) {
+	inBubble(t, 6, func(t *testing.T, s *striped) {
+		s.layout(fourTwo, false)
+		name := s.write(0, compressible)
+		s.converge()
+		s.layout(fourTwo, true)
+		holders := s.placement().Stripe(0, name).Holders
+		if err := s.nodes[holders[0]].store.Put(name, compressible); err != nil {
+			t.Fatal(err)
+		}
+		last := s.nodes[holders[len(holders)-1]]
+		if got := last.repairer.local.dutyFor(s.placement(), 0, name, s.stored(name)); !got.repairs() {
+			t.Errorf("the duty is %v", got)
+		}
+	})
+}
+
+// A copy that waits for the upgrade frees nothing, so it must leave the space that the shards will need.
+func TestInterimCopyLeavesTheReserve(t *testing.T) {
+	inBubble(t, 6, func(t *testing.T, s *striped) {
+		s.layout(fourTwo, false)
+		name := s.write(0, compressible)
+		s.converge()
+		s.beginUpgrade()
+		s.layout(fourTwo, true)
+		holders := s.placement().Stripe(0, name).Holders
+		s.putForeignShards(name, holders[0])
+		s.sizes = map[ids.Node]int64{holders[1]: s.used(holders[1]) + reshapeReserve}
+		rp, w := s.nodes[holders[1]].repairer, entryFor(s.placement(), ref{0, name}, time.Now())
+		w.verdict = rp.assess(t.Context(), []*repairEntry{w})[0]
+		if w.verdict.duty != fetchCopy || rp.local.full() || !rp.waitsForSpace(t.Context(), w) {
+			t.Errorf("the copy does not wait: %+v, full: %v", w.verdict, rp.local.full())
 		}
 	})
 }

@@ -43,15 +43,22 @@ func (ls *localStore) dutyFor(place *placement.Map, v ids.Volume, name ids.Block
 		return fetchCopy
 	case !deferred && layout.DependsOnShards(h.count(0), h.count(stripe.Form)):
 		return rebuildShard
+	case !deferred && h.count(0) <= layout.M && h.hasEarlierShards(stripe): // nobody repairs those
+		return rebuildShard
 	}
 	return convertCopy
+}
+
+// hasEarlierShards reports whether a block has shards of another layout than its stripe's.
+func (h holdings) hasEarlierShards(s placement.Stripe) bool {
+	return slices.ContainsFunc(h.pieces, func(p piece) bool { return p.Form != 0 && p.Form != s.Form })
 }
 
 // interimKeepers returns the holders that keep a copy of a block while a change of its layout is deferred. Nobody repairs
 // the shards of the earlier layout, so the block needs M+1 copies. The holders that lack their shards provide them, because
 // only they are sure to have an open want. Fewer than K holders have a shard, so there are enough.
 func (h holdings) interimKeepers(s placement.Stripe, l erasure.Layout) []ids.Node {
-	if !slices.ContainsFunc(h.pieces, func(p piece) bool { return p.Form != 0 && p.Form != s.Form }) {
+	if !h.hasEarlierShards(s) {
 		return nil
 	}
 	lacking := slices.DeleteFunc(slices.Clone(s.Holders), func(n ids.Node) bool { return h.hasShard(s, n) })
@@ -112,5 +119,6 @@ func (rp *repairer) waitsForSpace(ctx context.Context, w *repairEntry) bool {
 	}
 	now := rp.assess(ctx, []*repairEntry{w})[0]
 	w.verdict.reshapes = now.reshapes
-	return now.reshapes && (!now.begun || rp.local.full())
+	completesStripe := now.begun && now.duty != fetchCopy // only that frees space, so only that may use the reserve
+	return now.reshapes && (!completesStripe || rp.local.full())
 }

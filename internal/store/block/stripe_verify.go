@@ -75,13 +75,13 @@ func (ck *Checker) compareShards(ctx context.Context, name ids.BlockName, h hold
 	corrected = map[piece]correction{}
 	sawAll := h.allAsked && err == nil
 	for p, s := range shards {
-		payload, decoded := payloads[s.Form]
+		payload, decoded := sharedPayload(payloads, s.Form)
 		if !decoded {
 			payload = erasure.NewPayload(s.Form, block)
 		}
 		foreign := s.Form.Compresses() && payload.Source != s.Source
 		// Such a shard is useless only if no absent or future shards can complete its stripe.
-		if foreign && !decoded && !(sawAll && hasMixedPayloads(shards, s.Form)) {
+		if _, complete := payloads[s.Form]; foreign && !complete && !(sawAll && ck.mayCompress(s.Form)) {
 			continue
 		}
 		if want := payload.Shard(name, s.Row); payload.Source != s.Source || !bytes.HasSuffix(want, s.Data) {
