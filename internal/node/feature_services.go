@@ -102,7 +102,7 @@ func openServices(s *serverParts) (feature, error) {
 		Self: s.id, RPC: s.ep, State: s.state, Callers: s.callers, Controller: p.controller, Home: s.job.home, Network: p.proxy, MayUseHost: p.certs.MayUse,
 		MostMemory: s.job.scheduler.MostMemory, People: s.fs.people.Map, Resolve: s.catalog.ByName, Secure: s.job.files.Secure,
 	})
-	serviceapi.ServeExec(s.ep, s.job.manager)
+	p.services.ServeExec(s.job.manager)
 	api.RegisterServicesServer(s.calls, p.services)
 	return feature{parts: []part{{"services", p.controller.Run}}, checks: []health.Check{p.controller.ReportHealth}, collectors: p.controller.Collectors()}, nil
 }

@@ -199,7 +199,7 @@ func (n *Node) openUpkeep() {
 		Oldest:     func() clusterversion.Version { return max(n.file.Info().ClusterVersion(), n.catalog.Version()) },
 		Conditions: func() []*api.Condition { return monitor.ToAPI(n.monitor.Conditions()) },
 		HasInbox:   func() bool { return n.mount.mounted.Load() && n.mount.fuse.HasInbox() },
-		HandOver:   n.unlessJobsEnd(n.HandOverForRestart), Restart: n.cfg.Restart,
+		HandOver:   n.unlessJobsEnd(n.handOverForRoll), Restart: n.cfg.Restart,
 	})
 }
 

@@ -48,6 +48,16 @@ func (n *Node) HandOver() error { return n.handOver(false) }
 // that cannot be flushed now to that daemon.
 func (n *Node) HandOverForRestart() error { return n.handOver(n.catalog.Patience() > 0) }
 
+// handOverForRoll is HandOverForRestart for a roll, which can be repeated later. It refuses to end a command in a container.
+func (n *Node) handOverForRoll() error {
+	if n.provided.services != nil {
+		if err := n.provided.services.CheckRestart(); err != nil {
+			return err
+		}
+	}
+	return n.HandOverForRestart()
+}
+
 // unlessJobsEnd wraps a hand-over for callers that leave the daemon running if it fails. It refuses one that would end a moved job.
 func (n *Node) unlessJobsEnd(handOver func() error) func() error {
 	return func() error {

@@ -59,7 +59,7 @@ func appRun(c harness.ImageLab) {
 	c.Says("$zora app start blog web >&2"+takeBlogLog, "web\n")
 }
 
-// appRunEnds: a one-off container gets no traffic, ends with its caller, and is never repeated.
+// appRunEnds: a one-off container gets no traffic, stops a roll, ends with its caller, and is never repeated.
 func appRunEnds(c harness.ImageLab) {
 	const (
 		serve = `'echo once >> /data/log; mkdir /www; echo one-off > /www/index.html; busybox httpd -p 8000 -h /www; echo ready; exec sleep 999'`
@@ -69,7 +69,8 @@ func appRunEnds(c harness.ImageLab) {
 		node() { unum service list $1 --json | grep -o '"node": "[^"]*"' | head -1; }; [ "$(node $one)" = "$(node blog-web)" ] || echo apart
 		$zora service scale $one 2 2>&1 | grep -c 'can only be removed'
 		for i in 1 2 3 4 5 6; do curl -s --noproxy '*' 127.0.0.1:8080; $zora service exec blog-db busybox wget -qO- http://web:8000 </dev/null; done | uniq
-		kill -KILL $(cat pid); `+awaitNoOneOff+takeBlogLog, "1\nlive\nonce\n")
+		unum upgrade roll --force . 2>&1 | grep -c "a restart would end a command .* $one"
+		kill -KILL $(cat pid); `+awaitNoOneOff+takeBlogLog, "1\nlive\n1\nonce\n")
 
 	// The daemon that serves the caller cannot remove the service, so the controller does.
 	c.Says(begin, "")

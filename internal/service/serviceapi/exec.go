@@ -2,6 +2,7 @@ package serviceapi
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"net"
 	"path"
@@ -13,7 +14,6 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
-	"github.com/unum-os/unum/internal/cluster/rpc"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/agent"
 	"github.com/unum-os/unum/internal/job/driver/runc/monitor"
@@ -41,8 +41,8 @@ type execHello struct {
 type execStream = grpc.BidiStreamingServer[api.ExecInput, api.ExecOutput]
 
 // ServeExec lets other nodes run commands in this node's containers.
-func ServeExec(ep *rpc.Endpoint, jobs *agent.Manager) {
-	ep.HandleStream(streamExec, func(ctx context.Context, _ ids.Node, conn net.Conn) {
+func (sv *Server) ServeExec(jobs *agent.Manager) {
+	sv.cfg.RPC.HandleStream(streamExec, func(ctx context.Context, _ ids.Node, conn net.Conn) {
 		defer conn.Close()
 		conn.SetDeadline(time.Now().Add(proto.HelloTimeout))
 		var hello execHello
@@ -55,6 +55,7 @@ func ServeExec(ep *rpc.Endpoint, jobs *agent.Manager) {
 			io.Copy(io.Discard, conn)
 			return
 		}
+		defer sv.relayed.add(fmt.Sprintf("the container of job %d", hello.Job))()
 		conn.SetDeadline(time.Time{})
 		splice(ctx, conn, container)
 	})
@@ -93,6 +94,7 @@ func (sv *Server) Exec(stream execStream) error {
 	if err != nil {
 		return err
 	}
+	defer sv.relayed.add("service " + start.Service)()
 	command := &monitor.Command{Argv: start.Argv, Env: start.Env, Dir: start.Dir, User: start.User, TTY: start.Tty, Window: windowOf(first)}
 	code, err := converse(stream, conn, monitor.Request{Exec: command}, first)
 	if err != nil {

@@ -46,6 +46,7 @@ func (sv *Server) Run(stream execStream) error {
 	if err != nil {
 		return err
 	}
+	defer sv.relayed.add("the one-off container " + name)()
 	remove := sync.OnceValue(func() bool {
 		_, err := sv.Remove(context.WithoutCancel(stream.Context()), &api.ServiceName{Name: name})
 		return err == nil // or else the controller does so later

@@ -67,7 +67,8 @@ type Config struct {
 // Server implements api.ServicesServer.
 type Server struct {
 	api.UnimplementedServicesServer
-	cfg Config
+	cfg     Config
+	relayed relayedCommands
 }
 
 // New creates the Server.
