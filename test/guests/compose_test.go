@@ -69,7 +69,8 @@ func (w *world) application(t *testing.T, app, as string, port int) {
 	w.alpha.must(t, unum+"apply --name "+app)
 
 	w.alpha.must(t, db+"sh -ec 'cat /proc/1/status; test ! -e /unum; echo written >> /data/page; touch /layer'", "Name:\thttpd", "Seccomp:\t2")
-	w.beta.must(t, "cat /proc/$(pgrep -of '^httpd -f -p 5432')/cgroup", "0::/unum-jobs.service/")
+	const firstProcess = "pgrep -of '^httpd -f -p 5432'" // of db
+	w.beta.must(t, "cat /proc/$("+firstProcess+")/cgroup", "0::/unum-jobs.service/")
 	const page = "image\nwritten"
 	w.alpha.must(t, web+"wget -qO- http://db:5432/page", page)
 	w.alpha.must(t, db+fmt.Sprintf("wget -qO- http://%s-web.unum:%d/page", app, port), page) // through the firewall's input chain
@@ -85,10 +86,20 @@ func (w *world) application(t *testing.T, app, as string, port int) {
 	if err != nil || limit < 88<<20 || limit > 104<<20 {
 		t.Errorf("the container sees a memory limit of %d: %v", limit, err)
 	}
-	// The limit ends the container. The next has a new layer and the same volume.
-	w.alpha.run(db + "tail /dev/zero")
-	w.alpha.until(t, db+"sh -c 'test ! -e /layer && grep written /data/page'")
+	// The limit kills only the largest process.
+	first := w.beta.must(t, firstProcess)
+	w.alpha.expect(t, db+"tail /dev/zero", 137)
 	w.beta.must(t, "dmesg --read-clear", "Memory cgroup out of memory", fmt.Sprintf("limit %dkB", limit>>10))
+	w.alpha.must(t, db+"ls /layer")
+	if now := w.beta.must(t, firstProcess); now != first {
+		t.Fatalf("the memory limit has ended the container: its process %s is now %s", first, now)
+	}
+	// The next container has the same layer after a crash, and a new one after an update. The volume stays.
+	w.beta.must(t, "kill -KILL "+first)
+	w.beta.until(t, firstProcess+" | grep -vx "+first)
+	w.alpha.until(t, db+"sh -c 'test -e /layer && grep written /data/page'")
+	w.alpha.must(t, unum+"service update "+app+"-db")
+	w.alpha.until(t, db+"sh -c 'test ! -e /layer && grep written /data/page'")
 
 	w.alpha.must(t, unum+"app remove "+app)
 	for _, g := range []*guest{w.alpha, w.beta} {
