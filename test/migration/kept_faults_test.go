@@ -41,6 +41,10 @@ func (c scratchLab) balanceWithFault(round int, target string, step migrate.Step
 		name := fmt.Sprintf("round%d-%d", round, i)
 		jobs[name] = c.submit("n1", "unum submit bash pipeline.sh "+name)
 	}
+	if step == migrate.StepTaken || step == migrate.StepComplete {
+		// The target then owns the job. A submitted job waits for its node only as long as it has run, so it must be older than the stall.
+		time.Sleep(2 * stallFor)
+	}
 	release := harness.MigrationLab{Cluster: c.Cluster}.Hold(target, string(step), func() { c.openOnly("n1", target) })
 	if kills {
 		c.Lab("kill", target)
