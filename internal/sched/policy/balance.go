@@ -35,7 +35,7 @@ const (
 	settleAge = 0.25
 	// settleAgain is the least that a job stays after its second move and each later one. A first move may prove wrong
 	// and is soon corrected, but a young job would otherwise follow a shifting load from node to node.
-	settleAgain = time.Minute
+	settleAgain = 60 * time.Second
 	// settleMost is the longest that a job must stay.
 	settleMost = 600 * time.Second
 	// steadyLooks is at how many looks in a row a move must have been worth it.
