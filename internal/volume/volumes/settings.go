@@ -129,8 +129,8 @@ func (sv *Service) Set(ctx context.Context, req *api.SetVolumeRequest) (*api.Set
 	}); err != nil {
 		return fail(err)
 	}
-	if err := sv.cfg.Catalog.Refresh(); err != nil {
-		return fail(err)
+	if err := sv.cfg.Catalog.Sync(ctx); err != nil { // this node's replica may not have applied the change yet
+		return fail(stateclient.NoResponse(err))
 	}
 	if v.ID == 0 {
 		v = sv.cfg.Catalog.RootVolume()
