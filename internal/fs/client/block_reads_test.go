@@ -48,7 +48,7 @@ func TestWhichReadsGetWholeBlocks(t *testing.T) {
 	t.Parallel()
 	const page, size = blockrange.PageSize, 4 * ids.MaxBlock
 	w := newWorld(t)
-	c := w.client(2)
+	c := w.manualClient(2) // a background flush could leave so few pages of a pass that they are stored inline
 	store := &rangedBlocks{Blocks: w.b}
 	c.cfg.Blocks = store
 	data := make([]byte, size)
