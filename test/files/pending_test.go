@@ -56,7 +56,7 @@ func flood(dir string) error {
 	if err != nil {
 		return err
 	}
-	for _, i := range rand.Perm(pages) {
+	for _, i := range rand.New(rand.NewPCG(1, 0)).Perm(pages) {
 		word := fmt.Sprintf("page %5d", i)
 		if _, err := f.WriteAt([]byte(word), int64(i)*8192); err != nil {
 			return err

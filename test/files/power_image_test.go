@@ -69,7 +69,7 @@ func auditImage(file string) found {
 	defer f.Close()
 	var have, want [imagePages]uint64
 	var last uint64
-	for _, page := range rand.Perm(imagePages) {
+	for _, page := range rand.New(seededBy(file)).Perm(imagePages) {
 		b := make([]byte, imagePage)
 		if _, err := f.ReadAt(b, int64(page)*imagePage); err != nil && err != io.EOF {
 			return found{File: file, Bad: err.Error()}

@@ -108,7 +108,7 @@ func put(shape, file string, n uint64) (err error) {
 func syncSomehow(f *os.File, n uint64) error {
 	switch n % 4 {
 	case 0: // another writer's commit may have the data, and be on its way
-		time.Sleep(rand.N(2 * time.Millisecond))
+		time.Sleep(time.Duration(n/4%20) * 100 * time.Microsecond)
 	case 1: // the handle has written nothing
 		other, err := os.Open(f.Name())
 		if err != nil {

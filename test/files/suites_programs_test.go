@@ -178,6 +178,7 @@ const longStressors = ` chdir dentry dir dirdeep filename link symlink`
 // them, all at once; in the long run all, one after the other, four of each.
 func suiteStress(t *testing.T, c *harness.Cluster) {
 	testenv.Program(t, "stress-ng")
+	seed := fmt.Sprint(testenv.Seed(t))
 	all := strings.Fields(stressors)
 	if testenv.Runs(testenv.Torture) {
 		all = strings.Fields(stressors + longStressors)
@@ -200,7 +201,7 @@ func suiteStress(t *testing.T, c *harness.Cluster) {
 			dir := "/unum/stress/" + n
 			for _, run := range runs {
 				o, e, code := c.Unum(2*time.Minute, "lab", "exec", "--name", c.Name, n, "--",
-					"sh", "-c", "mkdir -p "+dir+" && cd "+dir+" && stress-ng --verify --temp-path "+dir+" "+run)
+					"sh", "-c", "mkdir -p "+dir+" && cd "+dir+" && stress-ng --verify --seed "+seed+" --temp-path "+dir+" "+run)
 				if code != 0 {
 					t.Errorf("%s: stress-ng %s: exit code %d: %s%s", n, run, code, o, e)
 				}

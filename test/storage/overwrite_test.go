@@ -10,6 +10,7 @@ import (
 // overwriter replaces random pieces of /unum/image, as many as the image has, and then checks all of them.
 const overwriter = `python3 - <<'END'
 import os, random, zlib
+random.seed(1)
 piece, pieces = 64 << 10, 6144
 fd, sums = os.open("/unum/image", os.O_RDWR), {}
 for n in range(pieces):

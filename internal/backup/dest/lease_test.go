@@ -13,6 +13,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 func TestLeaseIsTakenOnlyFromASilentHolder(t *testing.T) {
@@ -42,16 +43,30 @@ func TestLeaseIsTakenOnlyFromASilentHolder(t *testing.T) {
 }
 
 // slow delays writes, so that contenders first see no lock.
-type slow struct{ Store }
+type slow struct {
+	Store
+	pause func(most time.Duration) // sleeps for a random time
+}
+
+func newSlow(t *testing.T) slow {
+	var mu sync.Mutex
+	rng := rand.New(rand.NewPCG(testenv.Seed(t), 0))
+	return slow{NewDir(disk.NewMem(), "/"), func(most time.Duration) {
+		mu.Lock()
+		d := 1 + time.Duration(rng.Int64N(int64(most)))
+		mu.Unlock()
+		time.Sleep(d)
+	}}
+}
 
 func (s slow) Put(ctx context.Context, name string, data []byte) error {
-	time.Sleep(1 + rand.N(time.Second))
+	s.pause(time.Second)
 	return s.Store.Put(ctx, name, data)
 }
 
 func TestLeaseHasOneHolder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		store, held := slow{NewDir(disk.NewMem(), "/")}, make(chan Lock, 5)
+		store, held := newSlow(t), make(chan Lock, 5)
 		var contenders sync.WaitGroup
 		for range cap(held) {
 			contenders.Go(func() {
@@ -87,17 +102,17 @@ func TestLeaseRefusesAKeyThatMayNotDelete(t *testing.T) {
 }
 
 func (s slow) Create(ctx context.Context, name string, data []byte) error {
-	time.Sleep(1 + rand.N(time.Second))
+	s.pause(time.Second)
 	return s.Store.Create(ctx, name, data)
 }
 
 func TestTurnHasAtMostOneHolder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		ctx, store, begun := t.Context(), slow{NewDir(disk.NewMem(), "/")}, make(chan Lock, 20)
+		ctx, store, begun := t.Context(), newSlow(t), make(chan Lock, 20)
 		var contenders sync.WaitGroup
 		for range cap(begun) {
 			contenders.Go(func() {
-				time.Sleep(rand.N(10 * time.Second))
+				store.pause(10 * time.Second)
 				if lock, err := TakeOver(ctx, store); err == nil {
 					begun <- lock
 				}

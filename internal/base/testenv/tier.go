@@ -101,7 +101,7 @@ func Sample[T any](t testing.TB, n int, cases []T) []T {
 }
 
 // Seed returns and logs the seed for a test's random choices: UNUM_SEED if set, otherwise
-// a fixed one in the quick tier and a new one in the others.
+// a new one in the torture tier, and a fixed one in the others, whose verdict must not depend on luck.
 func Seed(t testing.TB) uint64 {
 	t.Helper()
 	seed := uint64(1)
@@ -110,7 +110,7 @@ func Seed(t testing.TB) uint64 {
 		if seed, err = strconv.ParseUint(s, 10, 64); err != nil {
 			t.Fatalf("UNUM_SEED: %v", err)
 		}
-	} else if Runs(Full) {
+	} else if Runs(Torture) {
 		seed = rand.Uint64N(1 << 32)
 	}
 	t.Logf("UNUM_SEED=%d", seed)

@@ -26,7 +26,7 @@ func TestTiers(t *testing.T) {
 				t.Errorf("%q: a %v test is skipped: %t", name, declared, s.skipped)
 			}
 		}
-		if seeds := []uint64{Seed(t), Seed(t), Seed(t)}; (len(slices.Compact(seeds)) == 1) != (running == Quick) {
+		if seeds := []uint64{Seed(t), Seed(t), Seed(t)}; (len(slices.Compact(seeds)) == 1) != (running != Torture) {
 			t.Errorf("%q has the seeds %v", name, seeds)
 		}
 		if got := Sample(t, 2, []int{1, 2, 3}); len(got) != Pick(2, 2, 3) {
