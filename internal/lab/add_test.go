@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // asked keeps what hooks were told.
@@ -65,7 +66,7 @@ func TestKindsAddWipe(t *testing.T) {
 	needRoot(t)
 	ctx := t.Context()
 	var a asked
-	name, dir := fmt.Sprintf("k-%d", os.Getpid()), filepath.Join(t.TempDir(), "lab")
+	name, dir := testenv.LabName("k"), filepath.Join(t.TempDir(), "lab")
 	t.Cleanup(func() {
 		_ = Down(context.Background(), name)
 		nothingLeft(t, name, dir)

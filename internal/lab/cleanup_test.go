@@ -57,7 +57,7 @@ func alone(t *testing.T) bool {
 	exe, err := os.Executable()
 	must(t, err)
 	c := exec.Command(exe, "__alone", "-test.run=^"+t.Name()+"$", "-test.v", "-test.timeout=5m", fmt.Sprint("-test.short=", testing.Short()))
-	c.Env = append(os.Environ(), "LAB_TEST_ALONE="+hold.dir, fmt.Sprintf("LAB_TEST_PID=%d", os.Getpid()))
+	c.Env = append(os.Environ(), "LAB_TEST_ALONE="+hold.dir, "LAB_TEST_VICTIM="+testenv.LabName("victim"), "LAB_TEST_OTHER="+testenv.LabName("other"))
 	c.SysProcAttr = &syscall.SysProcAttr{
 		Cloneflags: unix.CLONE_NEWPID | unix.CLONE_NEWNS | unix.CLONE_NEWNET | unix.CLONE_NEWIPC | unix.CLONE_NEWUTS, Pdeathsig: unix.SIGKILL,
 	}
@@ -212,7 +212,7 @@ func TestKilledLeavesNothing(t *testing.T) {
 		return
 	}
 	// Control groups are not this machine's own.
-	victim, standing := "victim-"+os.Getenv("LAB_TEST_PID"), "other-"+os.Getenv("LAB_TEST_PID")
+	victim, standing := os.Getenv("LAB_TEST_VICTIM"), os.Getenv("LAB_TEST_OTHER")
 	labs := []string{victim, standing}
 	other, err := Up(t.Context(), Config{Hooks: testHooks(), Name: standing, Nodes: 7, DiskSize: 64 << 20})
 	must(t, err)
@@ -342,7 +342,7 @@ func without(what string, args []string) int {
 func TestWithoutRights(t *testing.T) {
 	exe, err := os.Executable()
 	must(t, err)
-	name := fmt.Sprintf("wo-%d", os.Getpid())
+	name := testenv.LabName("wo")
 	do := func(what string, args ...string) (string, int) {
 		t.Helper()
 		args = append([]string{args[0], "--name", name}, args[1:]...)

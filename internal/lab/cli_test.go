@@ -24,7 +24,7 @@ import (
 func TestCommandLine(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	needRoot(t)
-	name := fmt.Sprintf("cli-%d", os.Getpid())
+	name := testenv.LabName("cli")
 	dir := filepath.Join(t.TempDir(), "lab")
 	t.Cleanup(func() {
 		_ = Down(context.Background(), name)
@@ -282,7 +282,7 @@ func TestMakerDies(t *testing.T) {
 	}
 	killed := 0
 	for i := range rounds {
-		name := fmt.Sprintf("die%d-%d", i, os.Getpid())
+		name := testenv.LabName(fmt.Sprint("die", i))
 		dir := filepath.Join(t.TempDir(), "lab")
 		args := []string{"up", "--name", name, "--nodes", "3", "--disk-size", "64M", "--dir", dir}
 		c := cli(t, args...)
@@ -327,7 +327,7 @@ func TestMakerDies(t *testing.T) {
 func TestInterruptedUpCleansUp(t *testing.T) {
 	needRoot(t)
 	for sig, code := range map[unix.Signal]int{unix.SIGINT: 130, unix.SIGTERM: 143} {
-		name := fmt.Sprintf("int-%d", os.Getpid())
+		name := testenv.LabName("int")
 		dir := filepath.Join(t.TempDir(), "lab")
 		c := cli(t, "up", "--name", name, "--nodes", "2", "--disk-size", "64M", "--dir", dir)
 		c.Env = append(os.Environ(), "LAB_TEST_NEVER_HEALTHY=1")
@@ -356,7 +356,7 @@ func TestInterruptedUpCleansUp(t *testing.T) {
 // A daemon that fails ends up with its last words in the error, and nothing left.
 func TestDaemonFails(t *testing.T) {
 	needRoot(t)
-	name := fmt.Sprintf("bad-%d", os.Getpid())
+	name := testenv.LabName("bad")
 	dir := filepath.Join(t.TempDir(), "lab")
 	h := Hooks{Daemon: func(Node) []string { return []string{"sh", "-c", "echo out of luck; exit 5"} }}
 	h.Healthy = func(context.Context, *Lab, Node) error { return errs.E(errs.Unavailable, "", "", "never") }

@@ -221,7 +221,7 @@ func sameLoops(t *testing.T) {
 func upLab(t *testing.T, name string, nodes int) *Lab {
 	t.Helper()
 	needRoot(t)
-	name = fmt.Sprintf("%s-%d", name, os.Getpid())
+	name = testenv.LabName(name)
 	var progress bytes.Buffer
 	l, err := Up(t.Context(), Config{
 		Hooks: testHooks(), Name: name, Nodes: nodes, Dir: filepath.Join(t.TempDir(), "lab"), DiskSize: 64 << 20, Progress: &progress,

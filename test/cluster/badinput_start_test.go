@@ -32,17 +32,18 @@ func (p point) String() string {
 
 // points are the first lines of output, and moments spread at random over the
 // time that the command takes to its end.
-func points(lines, moments int, over time.Duration) []point {
+func points(t *testing.T, lines, moments int, over time.Duration) []point {
 	if testing.Short() {
 		moments = min(moments, 2)
 	}
+	rng := rand.New(rand.NewPCG(testenv.Seed(t), 0))
 	var ps []point
 	for i := range lines {
 		ps = append(ps, point{lines: i + 1})
 	}
 	for i := range moments {
 		part := over / time.Duration(moments)
-		ps = append(ps, point{delay: time.Duration(i)*part + rand.N(part)})
+		ps = append(ps, point{delay: time.Duration(i)*part + time.Duration(rng.Int64N(int64(part)))})
 	}
 	return ps
 }
@@ -78,7 +79,7 @@ func interruptRun(t *testing.T, c *harness.Cluster) {
 		}
 		return cmd, out
 	}
-	for _, p := range points(1, 12, 80*time.Millisecond) {
+	for _, p := range points(t, 1, 12, 80*time.Millisecond) {
 		// It prints a line and waits. No shell: dash misses an interrupt of its group
 		// while it starts a command, run or not run by Unum.
 		cmd, out := start("tail", "-n", "1", "-f", "-s", forever, "/etc/passwd")
@@ -126,7 +127,7 @@ func TestInterruptUp(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	c := harness.Up(t, 1)
-	for i, p := range points(4, 5, 400*time.Millisecond) {
+	for i, p := range points(t, 4, 5, 400*time.Millisecond) {
 		t.Run(p.String(), func(t *testing.T) {
 			t.Parallel()
 			s := newSecond(c.In(t), "n1", fmt.Sprintf("up%d", i), 8000+i)
@@ -148,7 +149,7 @@ func TestInterruptUp(t *testing.T) {
 // token, it makes one node.
 func TestInterruptJoin(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Cluster)
-	for i, p := range points(3, 5, 300*time.Millisecond) {
+	for i, p := range points(t, 3, 5, 300*time.Millisecond) {
 		t.Run(p.String(), func(t *testing.T) {
 			t.Parallel()
 			c := harness.Up(t, 1)
@@ -235,7 +236,7 @@ func TestInterruptLabUp(t *testing.T) {
 	harness.NeedRoot(t)
 	t.Parallel()
 	bin := harness.BuiltBinary(t)
-	name := fmt.Sprintf("ti%d", os.Getpid())
+	name := testenv.LabName("start")
 	lab := func(args ...string) (*exec.Cmd, *harness.Output) {
 		cmd := exec.Command(bin, append([]string{"lab"}, args...)...)
 		cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // what a terminal would interrupt
@@ -256,7 +257,7 @@ func TestInterruptLabUp(t *testing.T) {
 		t.Fatalf("there is a %s already: %v", name, left)
 	}
 	early := 0
-	for _, p := range points(3, 7, 900*time.Millisecond) {
+	for _, p := range points(t, 3, 7, 900*time.Millisecond) {
 		cmd, out := lab("up", "--name", name, "--nodes", "2", "--disk-size", "1G")
 		p.wait(out, func() bool { return false })
 		if err := syscall.Kill(-cmd.Process.Pid, syscall.SIGINT); err != nil && err != syscall.ESRCH {

@@ -74,7 +74,7 @@ func UpWith(t *testing.T, env []string, nodes int, flags ...string) *Cluster {
 // UpBinary is UpWith for the program at bin.
 func UpBinary(t *testing.T, bin string, env []string, nodes int, flags ...string) *Cluster {
 	t.Helper()
-	c := &Cluster{T: t, Bin: bin, Name: fmt.Sprintf("t%d-%d", os.Getpid(), time.Now().UnixNano()%1e6)}
+	c := &Cluster{T: t, Bin: bin, Name: testenv.LabName(fmt.Sprint(time.Now().UnixNano() % 1e6))}
 	t.Cleanup(func() {
 		if t.Failed() {
 			logs, _ := filepath.Glob("/var/lib/unum-lab/" + c.Name + "/logs/*.log")

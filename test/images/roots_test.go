@@ -1,7 +1,6 @@
 package images
 
 import (
-	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -78,7 +77,7 @@ func TestBadRoots(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Images)
 	harness.NeedRoot(t)
 	t.Parallel()
-	c := &harness.Cluster{T: t, Bin: harness.BuiltBinary(t), Name: fmt.Sprintf("t%d-roots", os.Getpid())}
+	c := &harness.Cluster{T: t, Bin: harness.BuiltBinary(t), Name: testenv.LabName("roots")}
 	t.Cleanup(func() { c.Lab("down") })
 	root, linked, bare := harness.SmallRoot(t), t.TempDir(), t.TempDir()
 	harness.OnMachine(t, `ln -s /usr/bin "$1/bin"; mkdir "$2/bin"; cp /bin/sh "$2/bin"`, linked, bare)

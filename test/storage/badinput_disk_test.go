@@ -1,8 +1,6 @@
 package storage
 
 import (
-	"fmt"
-	"os"
 	"os/exec"
 	"strconv"
 	"strings"
@@ -17,7 +15,7 @@ import (
 func upSized(t *testing.T, nodes int, size string) *harness.Cluster {
 	t.Helper()
 	harness.NeedRoot(t)
-	c := &harness.Cluster{T: t, Bin: harness.BuiltBinary(t), Name: fmt.Sprintf("td%d", os.Getpid())}
+	c := &harness.Cluster{T: t, Bin: harness.BuiltBinary(t), Name: testenv.LabName("disk")}
 	t.Cleanup(func() {
 		if t.Failed() {
 			logs, _ := exec.Command("sh", "-c", "tail -n 20 /var/lib/unum-lab/"+c.Name+"/logs/n*.log").Output()

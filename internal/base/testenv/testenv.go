@@ -3,6 +3,7 @@
 package testenv
 
 import (
+	"cmp"
 	"fmt"
 	"math/rand/v2"
 	"net"
@@ -52,6 +53,15 @@ func CRIU[Tool any](t testing.TB, find func() (Tool, error)) Tool {
 		Missing(t, "needs CRIU, which scripts/deps test installs: %v", err)
 	}
 	return tool
+}
+
+// LabVariable holds the prefix by which scripts/testrun recognises the labs of its source tree.
+const LabVariable = "UNUM_TEST_LABS"
+
+// LabName returns a lab's name that no other process uses. The label has up to 16 characters, and distinguishes the
+// labs of this process. scripts/testrun removes the labs with such names that a crash or an interruption has left.
+func LabName(label string) string {
+	return fmt.Sprintf("%s-%s-%d", cmp.Or(os.Getenv(LabVariable), "test"), label, os.Getpid())
 }
 
 // Await polls until a condition holds, and ends the test if that takes more than 30 seconds.
