@@ -28,7 +28,7 @@ TAGS = grpcnotrace,embedcore
 # Tests and linters get the same flags, so that each package is compiled once.
 export GOFLAGS += -trimpath -tags=$(TAGS)
 
-.PHONY: limits lint build test test-full test-race test-kernels test-guests soak torture demo unit cluster deps clean check deb release proto bench-economy
+.PHONY: limits lint build test test-full test-costs test-arm64 test-race test-kernels test-guests soak torture demo unit cluster deps clean check deb release proto bench-economy
 
 build: bin/unum
 
@@ -51,16 +51,24 @@ unexport ONLY
 # $(call prepare,TIER,TOOLS) builds bin/unum and installs tools, unless PKG selects only packages that run without bin/unum.
 prepare = if [ -n '$(PKG)' ]; then \
 	  selected=$$($(GO) run ./scripts/testrun -list -tier $(1) -package '$(PKG)') || exit; \
-	  echo "$$selected" | grep -qE '^\./(test|cmd/unum|packaging)[/ ]' || exit 0; \
+	  echo "$$selected" | grep -qE '^\./(test|cmd/unum|packaging|scripts/testrun)[/ ]' || exit 0; \
 	fi; $(MAKE) --no-print-directory build && scripts/deps $(2)
 
 test:
 	@$(call prepare,quick,test)
 	@$(SELECT) scripts/test quick $(TESTFLAGS)
 
+# It resumes from the record of this commit, and never repeats a test that has failed.
 test-full:
 	@$(call prepare,full,full)
 	@$(SELECT) scripts/test full $(TESTFLAGS)
+
+# The table by which the tests are scheduled, from the records of make test and make test-full.
+test-costs:
+	$(GO) run ./scripts/testrun -update-costs
+
+test-arm64:
+	GO="$(GO)" scripts/arm64
 
 # What depends on the kernel, in guests with Debian's kernels. KERNEL takes versions and directories of .deb files,
 # separated by commas, and ONLY selects tests. Needs root.
@@ -85,6 +93,7 @@ test-guests: build
 # -cpu 1: the detector crashes when two threads fire timers of one synctest bubble (golang/go#78156).
 # The segment store's stress tests need two threads, because their goroutines never block.
 RACE = $(addprefix ./internal/,cluster/rpc cluster/gossip cluster/multiraft fs/server service/proxy)
+test-race: export RAPID_SEED ?= 1
 test-race:
 	CGO_ENABLED=1 $(GO) test -race -cpu 1 -short -count=1 -timeout 30m -p 3 $(RACE)
 	CGO_ENABLED=1 UNUM_TIER=quick $(GO) test -race -cpu 1 -short -count=1 -timeout 30m ./internal/store/block

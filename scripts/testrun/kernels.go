@@ -1,12 +1,10 @@
 package main
 
 import (
-	"encoding/json"
 	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
-	"runtime"
 	"slices"
 	"strings"
 
@@ -17,18 +15,28 @@ import (
 type kernelSuite struct {
 	dir   string
 	tier  testenv.Tier
+	cpus  int      // of the guest
 	names []string // nil: all of the tier
 }
 
 // kernelSuites are the tests of make test-kernels, the longest first.
 var kernelSuites = []kernelSuite{
-	{"test/files", testenv.Full, []string{"TestWorkSurvivesDaemonKills"}},
-	{"internal/fs/client", testenv.Quick, nil},
-	{"test/files", testenv.Full, []string{"TestFilesOnTwoNodes"}},
-	{"test/migration", testenv.Full, []string{"TestJobsOnTwoNodes"}},
-	{"test/linear", testenv.Full, []string{"TestLinearizableOnTwoNodes"}},
-	{"internal/fs/fusefs", testenv.Quick, nil},
-	{"test/jobs", testenv.Full, []string{"TestSpreadOnTwoNodes"}},
+	{"test/files", testenv.Full, 1, []string{"TestWorkSurvivesDaemonKills"}},
+	{"internal/fs/client", testenv.Quick, 1, nil},
+	{"test/files", testenv.Full, 1, []string{"TestFilesOnTwoNodes"}},
+	{"test/migration", testenv.Full, 1, []string{"TestJobsOnTwoNodes"}},
+	{"test/linear", testenv.Full, 1, []string{"TestLinearizableOnTwoNodes"}},
+	{"internal/fs/fusefs", testenv.Quick, 1, nil},
+	{"test/jobs", testenv.Full, 1, []string{"TestSpreadOnTwoNodes"}},
+
+	// The limits on memory, CPUs, processes and devices. A guest has only cgroup v2, as users do, whatever the host has.
+	{"test/queue", testenv.Full, 2, []string{"TestJobsKeepToTheirCPUs"}},
+	{"test/queue", testenv.Full, 1, []string{"TestGPUs", "TestSlurmScriptOutlivesMemoryKill"}},
+	{"internal/job/driver/process", testenv.Full, 2, nil},
+	{"internal/job/driver/runc", testenv.Full, 1, []string{"TestLimits", "TestMemoryLimitKillsOneProcess", "TestContainerSeesItsCgroup",
+		"TestConfinement", "TestDirectoryOfDevices", "TestLeaseFreezesContainer"}},
+	{"internal/sys/cgroup", testenv.Full, 1, nil},
+	{"internal/sys/devfilter", testenv.Full, 1, nil},
 }
 
 // kernelSkips lists the tests that need a feature which some kernels lack, with those kernels. Any other skip in a guest
@@ -59,19 +67,19 @@ var kernelSkips = map[string][]string{
 // releaseName matches the kernels that are not directories.
 var releaseName = regexp.MustCompile(`^\d+\.\d+$`)
 
-// guestsAtOnce bounds the guests that run together. Each has one processor and 4 GiB of memory.
+// guestsAtOnce bounds the guests that run together. Each has 4 GiB of memory.
 const guestsAtOnce = 4
 
 // guestTimeout ends a suite that hangs, with its goroutines' stacks. By an emulated guest's clock, each takes about a minute.
 const guestTimeout = "10m"
 
-// planKernels returns one stage, with a suite for each guest.
-func planKernels(tests []test, sel selection) ([]*stage, error) {
+// planKernels returns a suite for each guest.
+func planKernels(tests []test, sel selection) ([]*suite, error) {
 	only, err := regexp.Compile(sel.only)
 	if err != nil {
 		return nil, err
 	}
-	s := &stage{name: "kernels", width: min(runtime.GOMAXPROCS(0), guestsAtOnce), parallel: 1}
+	var suites []*suite
 	for _, k := range kernelSuites {
 		var names []string
 		for _, t := range tests {
@@ -85,28 +93,29 @@ func planKernels(tests []test, sel selection) ([]*stage, error) {
 		names = slices.DeleteFunc(names, func(name string) bool { return !only.MatchString(name) })
 		for kernel := range strings.SplitSeq(sel.kernels, ",") {
 			if len(names) > 0 {
-				s.suites = append(s.suites, &suite{dir: k.dir, names: names, guest: &guest{kernel: kernel, tier: k.tier}})
+				suites = append(suites, &suite{stage: kernelStage, dir: k.dir, tier: k.tier, names: names,
+					name: k.dir + "(" + filepath.Base(kernel) + ")", guest: &guest{kernel: kernel, cpus: k.cpus}})
 			}
 		}
 	}
-	if len(s.suites) == 0 {
+	if len(suites) == 0 {
 		return nil, fmt.Errorf("no kernel test matches %q", sel.only)
 	}
-	return []*stage{s}, nil
+	return suites, nil
 }
 
 // guest is the virtual machine of a suite, with the verdicts of its tests.
 type guest struct {
 	kernel   string // as scripts/in-kernel takes it
-	tier     testenv.Tier
+	cpus     int
 	verdicts map[string]string // by test or subtest: pass, fail or skip
 	broken   bool              // the guest or the test binary failed
 }
 
 // command wraps a test binary's command line. The guest shows the root of the source tree wherever that lies.
 func (g *guest) command(root, dir string, argv []string) []string {
-	command := []string{filepath.Join(root, "scripts/in-kernel"), g.kernel, "--",
-		"env", "--chdir=" + dir, "UNUM_TEST_REQUIRE=1", "UNUM_TIER=" + g.tier.String(), "RAPID_SEED=" + os.Getenv("RAPID_SEED")}
+	command := []string{"env", fmt.Sprint("IN_KERNEL_CPUS=", g.cpus), filepath.Join(root, "scripts/in-kernel"), g.kernel, "--",
+		"env", "--chdir=" + dir, "UNUM_TEST_REQUIRE=1", "RAPID_SEED=" + os.Getenv("RAPID_SEED")}
 	if !within(dir, clusterTests) {
 		// These tests serve a mount and use it too. While one starts a program, its thread waits for the child, and some
 		// kernels first have the child close the files that it inherited from that mount. Another thread must answer.
@@ -116,15 +125,14 @@ func (g *guest) command(root, dir string, argv []string) []string {
 }
 
 // record keeps the verdict in an event of go test -json.
-func (g *guest) record(line []byte) {
-	var event struct{ Action, Test string }
-	if json.Unmarshal(line, &event) != nil || event.Test == "" || !slices.Contains([]string{"pass", "fail", "skip"}, event.Action) {
+func (g *guest) record(e event) {
+	if e.Test == "" || !e.isVerdict() {
 		return
 	}
 	if g.verdicts == nil {
 		g.verdicts = map[string]string{}
 	}
-	g.verdicts[event.Test] = event.Action
+	g.verdicts[e.Test] = e.Action
 }
 
 func (g *guest) maySkip(name string) bool {

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"fmt"
 	"strings"
 	"testing"
 )
@@ -12,7 +11,7 @@ func TestKernelSuitesExist(t *testing.T) {
 		t.Fatal(err)
 	}
 	for only, want := range map[string]int{"": 2 * len(kernelSuites), "^TestFilesOnTwoNodes$": 2} {
-		if stages, err := plan(tests, selection{kernels: "6.1,6.12", only: only}); err != nil || len(stages[0].suites) != want {
+		if suites, err := plan(tests, selection{kernels: "6.1,6.12", only: only}); err != nil || len(suites) != want {
 			t.Errorf("%q: want %d guests: %v", only, want, err)
 		}
 	}
@@ -40,9 +39,9 @@ func TestKernelSummary(t *testing.T) {
 		{"6.1", "pass:TestA", true, false, "ended with an error"},
 	} {
 		g := &guest{kernel: c.kernel, broken: c.broken}
-		for event := range strings.FieldsSeq(c.events) {
-			action, name, _ := strings.Cut(event, ":")
-			g.record(fmt.Appendf(nil, `{"Action":%q,"Test":%q}`, action, name))
+		for step := range strings.FieldsSeq(c.events) {
+			action, name, _ := strings.Cut(step, ":")
+			g.record(event{Action: action, Test: name})
 		}
 		if got, ok := summarizeKernels([]*suite{{dir: "p", names: []string{"TestA"}, guest: g}}); ok != c.ok || !strings.Contains(got, c.want) {
 			t.Errorf("%+v: %v, %q", c, ok, got)

@@ -34,21 +34,13 @@ var featureTrees = map[testenv.Feature][]string{
 	testenv.Upgrade:   {"member/datadir"},
 }
 
-// computing are the packages that keep a processor busy. They would starve the timers of other tests.
-var computing = []string{
-	"lab/raftsim", "lab/schedsim", "lab/placesim", "fs/meta", "cluster/state", "store/segment", "fs/archive", "backup/repo", "job/rootfs/image", "sched/policy",
-	"fs/lease", "fs/client/inodestate", "fs/journal", "auth/idmap", "store/placement", "cluster/voters", "lab/chart",
-	"job/checkpoint/pagestore", "internal",
-}
-
-// longest are started first in their stage, or they would finish alone.
-var longest = []string{"fs/client", "node", "job/agent", "lab", "cluster/multiraft", "store/block", "fs/fusefs", "lab/raftsim", "fs/meta"}
-
 // raceTrees run under the race detector in the full tier. The Makefile lists those of make test-race.
 var raceTrees = []string{"fs/client", "fs/offline", "job/agent", "job/home", "gateway"}
 
 // makesLabs reports whether a package must stay in the host's namespaces, where labs are registered. Their nodes have their own.
-func makesLabs(dir string) bool { return within(dir, clusterTests) || short(dir) == "lab" }
+func makesLabs(dir string) bool {
+	return within(dir, clusterTests, "scripts/testrun") || short(dir) == "lab"
+}
 
 func short(dir string) string { return strings.TrimPrefix(dir, "internal/") }
 

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"path"
 	"regexp"
-	"runtime"
 	"slices"
 	"strings"
 
@@ -19,52 +18,37 @@ type selection struct {
 	only     string // a regular expression for names
 	stages   string // separated by commas; empty: all
 	kernels  string // separated by commas; empty: the host's
-	clusters int    // how many run at once
 }
 
-// suite is one run of a package's test binary.
+// stage is a kind of suite that one can select. Suites of different stages run side by side.
+type stage string
+
+const (
+	packageStage stage = "packages" // a suite for each package outside test/
+	clusterStage stage = "clusters" // a suite for each test in test/
+	raceStage    stage = "race"     // a suite for each package of raceTrees
+	kernelStage  stage = "kernels"  // a suite for each guest
+)
+
+// suite is one process of a package's test binary.
 type suite struct {
+	stage  stage
 	dir    string
-	names  []string
-	alone  bool   // nothing runs beside it, until it calls testenv.ParallelAfterSetup
-	binary string // set by compile
-	guest  *guest // nil: it runs on the host
+	tier   testenv.Tier
+	names  []string // of the tests to run
+	name   string   // in records and in the table of costs
+	size   int      // how many tests it has if the whole tier runs
+	alone  bool     // nothing runs beside it, until it calls testenv.ParallelAfterSetup
+	binary string   // set by compile
+	guest  *guest   // nil: it runs on the host
 }
 
-// stage is a set of suites that may share the machine.
-type stage struct {
-	name     string
-	tier     testenv.Tier
-	race     bool
-	perTest  bool // each test is a suite, so that the tests of all packages share the width
-	width    int  // suites at once
-	parallel int  // tests at once in each suite; one that runs alone has the stage's width
-	suites   []*suite
-}
-
-func (s *stage) add(t test) {
-	if s.perTest {
-		s.suites = append(s.suites, &suite{dir: t.dir, names: []string{t.name}, alone: !t.parallel})
-		return
+// label returns the package that the suite's events name.
+func (u *suite) label() string {
+	if u.stage == clusterStage {
+		return u.dir
 	}
-	i := slices.IndexFunc(s.suites, func(u *suite) bool { return u.dir == t.dir })
-	if i < 0 {
-		if i = len(s.suites); slices.Contains(longest, short(t.dir)) {
-			i = 0
-		}
-		s.suites = slices.Insert(s.suites, i, &suite{dir: t.dir})
-	}
-	s.suites[i].names = append(s.suites[i].names, t.name)
-}
-
-// dirs returns the stage's packages, in the order of their first suites.
-func (s *stage) dirs() (dirs []string) {
-	for _, u := range s.suites {
-		if !slices.Contains(dirs, u.dir) {
-			dirs = append(dirs, u.dir)
-		}
-	}
-	return dirs
+	return u.name
 }
 
 // inPackages returns the tests of the packages that a list names. An empty list means all of them.
@@ -103,17 +87,12 @@ func choose[T ~string](kind, list string, all []T) ([]T, error) {
 	return chosen, nil
 }
 
-// plan divides the selected tests into stages.
-func plan(tests []test, sel selection) ([]*stage, error) {
+// plan divides the selected tests into suites.
+func plan(tests []test, sel selection) ([]*suite, error) {
 	if sel.kernels != "" {
 		return planKernels(tests, sel)
 	}
-	compute := &stage{name: "compute", tier: sel.tier, width: runtime.GOMAXPROCS(0), parallel: 2}
-	packages := &stage{name: "packages", tier: sel.tier, width: 4, parallel: 4}
-	clusters := &stage{name: "clusters", tier: sel.tier, perTest: true, width: sel.clusters, parallel: 1}
-	race := &stage{name: "race", tier: testenv.Quick, race: true, width: 2, parallel: 2}
-
-	wanted, err := choose("stage", sel.stages, []string{compute.name, packages.name, clusters.name, race.name})
+	stages, err := choose("stage", sel.stages, []stage{packageStage, clusterStage, raceStage})
 	if err != nil {
 		return nil, err
 	}
@@ -128,32 +107,33 @@ func plan(tests []test, sel selection) ([]*stage, error) {
 	if tests, err = inPackages(tests, sel.packages); err != nil {
 		return nil, err
 	}
-	var onClusters []test
+	var suites []*suite
+	byName := map[string]*suite{}
+	add := func(t test, u *suite) {
+		if byName[u.name] == nil {
+			byName[u.name], suites = u, append(suites, u)
+		}
+		u = byName[u.name]
+		u.size++
+		if slices.Contains(stages, u.stage) && slices.Contains(features, t.feature) && only.MatchString(t.name) {
+			u.names = append(u.names, t.name)
+		}
+	}
 	for _, t := range tests {
 		switch {
-		case t.tier > sel.tier || !slices.Contains(features, t.feature) || !only.MatchString(t.name):
+		case t.tier > sel.tier:
 			continue
 		case within(t.dir, clusterTests):
-			onClusters = append(onClusters, t)
-		case slices.Contains(computing, short(t.dir)):
-			compute.add(t)
+			add(t, &suite{stage: clusterStage, dir: t.dir, tier: sel.tier, name: t.dir + "." + t.name, alone: !t.parallel})
 		default:
-			packages.add(t)
+			add(t, &suite{stage: packageStage, dir: t.dir, tier: sel.tier, name: t.dir})
 		}
-		if sel.tier == testenv.Full && t.tier == race.tier && within(t.dir, raceTrees...) {
-			race.add(t)
+		if sel.tier == testenv.Full && t.tier == testenv.Quick && within(t.dir, raceTrees...) {
+			add(t, &suite{stage: raceStage, dir: t.dir, tier: testenv.Quick, name: t.dir + "(race)"})
 		}
 	}
-	// The order of file names mixes the packages, whose tests load the machine in different ways.
-	slices.SortStableFunc(onClusters, func(a, b test) int { return strings.Compare(a.file, b.file) })
-	for _, t := range onClusters {
-		clusters.add(t)
-	}
-	stages := slices.DeleteFunc([]*stage{compute, packages, clusters, race}, func(s *stage) bool {
-		return len(s.suites) == 0 || !slices.Contains(wanted, s.name)
-	})
-	if len(stages) == 0 {
+	if suites = slices.DeleteFunc(suites, func(u *suite) bool { return len(u.names) == 0 }); len(suites) == 0 {
 		return nil, fmt.Errorf("no test of the %s tier matches the selection", sel.tier)
 	}
-	return stages, nil
+	return suites, nil
 }

@@ -23,8 +23,7 @@ type test struct {
 	dir, name string
 	tier      testenv.Tier
 	feature   testenv.Feature
-	file      string // the base name
-	parallel  bool   // it calls t.Parallel
+	parallel  bool // it calls t.Parallel
 }
 
 var (
@@ -64,7 +63,7 @@ func scanFile(root, path string) ([]test, error) {
 		if !ok || f.Body == nil {
 			continue
 		}
-		t := test{dir: filepath.Dir(path), name: f.Name.Name, feature: featureOf(filepath.Dir(path)), file: filepath.Base(path)}
+		t := test{dir: filepath.Dir(path), name: f.Name.Name, feature: featureOf(filepath.Dir(path))}
 		rest := f.Body.List
 		if f.Recv == nil && testName.MatchString(t.name) && t.name != "TestMain" {
 			if len(rest) > 0 && t.declare(rest[0]) {

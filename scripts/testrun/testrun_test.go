@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"maps"
 	"os"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -23,8 +22,12 @@ func TestEveryTestBelongsToATarget(t *testing.T) {
 			t.Errorf("make test does not check %s on a cluster: %v", feature, err)
 		}
 	}
+	workflow, err := os.ReadFile("../../.github/workflows/torture.yml")
+	if want := "feature: " + strings.ReplaceAll(fmt.Sprint(testenv.Features), " ", ", "); !strings.Contains(string(workflow), want) {
+		t.Errorf("torture.yml lacks %s (%v)", want, err)
+	}
 	trees := slices.Concat(slices.Collect(maps.Values(featureTrees))...)
-	for _, dir := range slices.Concat(trees, computing, longest, raceTrees) {
+	for _, dir := range slices.Concat(trees, raceTrees) {
 		if !slices.ContainsFunc(tests, func(x test) bool { return within(x.dir, dir) }) {
 			t.Errorf("packages.go lists %s, which has no tests", dir)
 		}
@@ -33,7 +36,7 @@ func TestEveryTestBelongsToATarget(t *testing.T) {
 
 // module makes a source tree with one test file in each of the given directories.
 func module(t *testing.T, sources map[string]string) string {
-	files := fstest.MapFS{"go.mod": {Data: []byte("module m\ngo 1.26\n")}}
+	files := fstest.MapFS{"go.mod": {Data: []byte("module m\ngo 1.27\n")}}
 	for dir, source := range sources {
 		files[dir+"/a_test.go"] = &fstest.MapFile{Data: []byte(source)}
 	}
@@ -69,15 +72,15 @@ func TestPlan(t *testing.T) {
 		t.Fatal(err)
 	}
 	for sel, want := range map[selection]string{
-		{tier: testenv.Quick}:                                             "compute[FuzzA]packages[TestB]",
-		{tier: testenv.Full}:                                              "compute[FuzzA]packages[TestB TestC]race[TestB]",
-		{tier: testenv.Torture}:                                           "compute[FuzzA]packages[TestB TestC]clusters[TestD]",
+		{tier: testenv.Quick}:                                             "packages[FuzzA]packages[TestB]",
+		{tier: testenv.Full}:                                              "packages[FuzzA]packages[TestB TestC]race[TestB]",
+		{tier: testenv.Torture}:                                           "packages[FuzzA]packages[TestB TestC]clusters[TestD]",
 		{tier: testenv.Torture, features: "laptop"}:                       "packages[TestB]clusters[TestD]",
-		{tier: testenv.Full, features: "vm,files"}:                        "compute[FuzzA]packages[TestC]",
+		{tier: testenv.Full, features: "vm,files"}:                        "packages[FuzzA]packages[TestC]",
 		{tier: testenv.Full, stages: "race"}:                              "race[TestB]",
-		{packages: "./internal/fs/meta/"}:                                 "compute[FuzzA]",
+		{packages: "./internal/fs/meta/"}:                                 "packages[FuzzA]",
 		{tier: testenv.Torture, packages: "internal/fs/offline,test/..."}: "packages[TestB TestC]clusters[TestD]",
-		{packages: "./..."}:                                               "compute[FuzzA]packages[TestB]",
+		{packages: "./..."}:                                               "packages[FuzzA]packages[TestB]",
 		{packages: "internal/fs"}:                                         `no package with tests matches "internal/fs"`,
 		{packages: "internal/fs/meta,internal/f/..."}:                     `no package with tests matches "internal/f/..."`,
 		{only: "B$"}:             "packages[TestB]",
@@ -85,103 +88,15 @@ func TestPlan(t *testing.T) {
 		{features: "files,moon"}: `unknown feature "moon"`,
 	} {
 		got := ""
-		stages, err := plan(tests, sel)
+		suites, err := plan(tests, sel)
 		if err != nil {
 			got, _, _ = strings.Cut(err.Error(), ";")
 		}
-		for _, s := range stages {
-			got += fmt.Sprint(s.name, s.suites[0].names)
+		for _, s := range suites {
+			got += fmt.Sprint(s.stage, s.names)
 		}
 		if got != want {
 			t.Errorf("%+v: %s, want %s", sel, got, want)
 		}
-	}
-}
-
-// A failure or a crash in any stage fails the run, and the other stages still run.
-func TestResultFollowsStages(t *testing.T) {
-	testenv.Declare(t, testenv.Full, testenv.Cluster)
-	sources := map[string]string{}
-	var tests []test
-	for dir, fault := range map[string]string{"internal/fs/meta": "t.Fail()", "a/p": "os.Exit(3)", "b/p": "os.Exit(0)", "test/p": "panic(1)"} {
-		sources[dir] = fmt.Sprintf(`package p; import ("os"; "testing"); func TestA(t *testing.T) { if os.Getenv("FAILING") == %q { %s } }`, dir, fault)
-		tests = append(tests, test{dir: dir, name: "TestA", feature: testenv.Cluster})
-	}
-	root := module(t, sources)
-	stages, err := plan(tests, selection{clusters: 1})
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, failing := range append(slices.Collect(maps.Keys(sources)), "") {
-		t.Setenv("FAILING", failing)
-		var out strings.Builder
-		if err := (&runner{root: root, out: &out}).run(stages); (err == nil) != (failing == "") {
-			t.Errorf("with %q failing: %v", failing, err)
-		}
-		for dir := range sources {
-			verdict := map[bool]string{true: "fail", false: "pass"}[dir == failing]
-			if want := fmt.Sprintf(`"Action":%q,"Package":%q,"Elapsed"`, verdict, dir); !strings.Contains(out.String(), want) {
-				t.Errorf("with %q failing, no %s in\n%s", failing, want, &out)
-			}
-		}
-	}
-}
-
-// The tests of several packages are scheduled like those of one. Each of them logs its steps, and the parallel ones
-// stay until two have run together, so that a scheduler which finishes one package before the next makes them fail.
-func TestClusterTestsShareTheMachine(t *testing.T) {
-	testenv.Declare(t, testenv.Full, testenv.Cluster)
-	const prelude = `package p
-		import ("fmt"; "io"; "os"; "strings"; "testing"; "time")
-		type stub struct{ Quick, VM int }
-		func (stub) Declare(*testing.T, int, int) {}
-		var testenv stub
-		func log(step string) {
-			f, _ := os.OpenFile("../../log", os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
-			f.WriteString(step + " ")
-			f.Close()
-		}
-		func alone() { log("("); time.Sleep(200 * time.Millisecond); log(")") }
-		func gate(line string) { fmt.Print(line); io.Copy(io.Discard, os.Stdin) }
-		func together(t *testing.T) {
-			log("+")
-			defer log("-")
-			for range 3000 {
-				time.Sleep(10 * time.Millisecond)
-				if b, _ := os.ReadFile("../../log"); strings.Contains(string(b), "+ +") {
-					time.Sleep(200 * time.Millisecond)
-					return
-				}
-			}
-			t.Error("nothing ran beside this test")
-		}
-	`
-	test := func(name, body string) string {
-		return fmt.Sprintf("func Test%s(t *testing.T) { testenv.Declare(t, testenv.Quick, testenv.VM); %s }\n", name, body)
-	}
-	const parallel = "t.Parallel(); together(t)"
-	root := module(t, map[string]string{
-		"test/a": prelude + test("Setup", fmt.Sprintf("alone(); gate(%q); together(t)", testenv.GateLine)),
-		"test/b": prelude + test("Parallel", parallel) + test("Alone", "alone()"),
-		"test/c": prelude + test("Parallel", parallel) + test("Subtests", `t.Run("", func(t *testing.T) { t.Parallel(); alone() })`),
-	})
-	tests, err := scan(root)
-	if err != nil {
-		t.Fatal(err)
-	}
-	stages, err := plan(tests, selection{clusters: 2})
-	if err != nil {
-		t.Fatal(err)
-	}
-	var out strings.Builder
-	if err := (&runner{root: root, out: &out}).run(stages); err != nil {
-		t.Fatalf("%v\n%s", err, &out)
-	}
-	log, err := os.ReadFile(root + "/log")
-	if want := regexp.MustCompile(`^\( \) \( \) \( \) \+ \+ - (\+ -|- \+) - $`); err != nil || !want.Match(log) {
-		t.Errorf("the steps were %q (%v), want %s", log, err, want)
-	}
-	if n := strings.Count(out.String(), `"Action":"pass","Package":"test/b","Elapsed"`); n != 1 {
-		t.Errorf("a package with two tests has %d verdicts:\n%s", n, &out)
 	}
 }
