@@ -85,7 +85,7 @@ func (r *rig) start(dir, script string, spec driver.Spec) *task {
 	return r.startTask(r.d.newTask(1, dir), script, spec)
 }
 
-func (r *rig) startTask(t *task, script string, spec driver.Spec) *task {
+func (r *rig) startTask(t *task, script string, spec driver.Spec, beforeStart ...func()) *task {
 	r.Helper()
 	set, err := t.Create()
 	r.must(err)
@@ -94,6 +94,9 @@ func (r *rig) startTask(t *task, script string, spec driver.Spec) *task {
 		t.Reap(nil)
 		set.Close()
 	})
+	for _, f := range beforeStart {
+		f()
+	}
 	spec.Program = jobapi.Program{Argv: [][]byte{[]byte("sh"), []byte("-c"), []byte(script)}, Cwd: []byte(r.cwd),
 		Stdio: [3]uint8{jobapi.Null, jobapi.Null, jobapi.Null}}
 	if t.dir != "" { // the shim copies both outputs to the directory
