@@ -1,3 +1,4 @@
+# The long tests with fixed seeds. A failure here is a regression; torture.yml searches for new faults.
 name: Nightly
 on:
   schedule:
@@ -10,24 +11,19 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [test-full, test-kernels, test-guests, soak, demo]
-    env:
-      UNUM_TEST_REQUIRE: "1"
+        target: [test-full, test-kernels, test-guests, test-arm64, demo]
     runs-on: ubuntu-24.04
-    timeout-minutes: 240
-    container:
-      image: debian:12
-      options: --privileged --init --volume /dev:/dev # labs need FUSE, loop devices, namespaces and cgroups
+    timeout-minutes: 360
     steps:
-      - name: Install what the checkout and make need
-        run: apt-get update -q && apt-get install -q -y --no-install-recommends ca-certificates git make libatomic1
       - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # the upgrade tests build earlier releases from the history
           persist-credentials: false
-      - uses: actions/setup-node@v7
+      - uses: ./.github/actions/debian
         with:
-          node-version: 26
-      - name: Trust the checkout, which belongs to the runner's user
-        run: git config --global --add safe.directory '*'
-      - run: make ${{ matrix.target }}
+          command: make ${{ matrix.target }}
+      - if: ${{ !cancelled() && matrix.target == 'test-full' }}
+        uses: actions/upload-artifact@v7
+        with:
+          name: records
+          path: bin/tests/records
