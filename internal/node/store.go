@@ -8,7 +8,6 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/fs/client"
@@ -86,16 +85,14 @@ func (s *storeParts) open(undo *cleanup, above storeHooks) (err error) {
 // does so while the node runs.
 func (s *storeParts) openDisks() (*disks.Set, error) {
 	cfg, dir, log := s.cfg, s.cfg.dir(), s.log("segment")
-	// The directory's format is raised by finalization, and is known before the cluster state is.
-	paged := func() bool { return s.file.Info().ClusterVersion().Has(clusterversion.PageChecksums) }
 	matches := func(name segment.Name, data []byte) bool { return block.Matches(s.key, name, data) }
-	primary, err := segment.Start(segment.Config{Dir: dir.Join(datadir.DirBlocks), FS: cfg.FS, Log: log, Paged: paged, Matches: matches})
+	primary, err := segment.Start(segment.Config{Dir: dir.Join(datadir.DirBlocks), FS: cfg.FS, Log: log, Matches: matches})
 	if err != nil {
 		return nil, dir.DamagedBlocks(err)
 	}
 	return disks.Open(primary, disks.Config{Dir: cfg.Dir, Mount: cfg.Mount, Owner: disks.Owner{Cluster: s.file.Cluster, Node: s.id},
 		Add: cfg.Disks.Add, Retire: cfg.Disks.Retire, ExtraOnly: cfg.Disks.ExtraOnly, Reserve: client.Reserve, FS: cfg.FS, Log: log,
-		Paged: paged, Matches: matches, Protect: cfg.DiskKey.Protect, Complete: cfg.Without != 0, Explain: dir.DamagedBlocks}) // unum up --without checks for every block
+		Matches: matches, Protect: cfg.DiskKey.Protect, Complete: cfg.Without != 0, Explain: dir.DamagedBlocks}) // unum up --without checks for every block
 }
 
 // openBlocks builds the replicated block store on this node's disks.
@@ -115,8 +112,7 @@ func (s *storeParts) openBlocks(undo *cleanup) (err error) {
 		Placement: s.layout.Map, Holders: s.catalog.Holders, Alive: s.gossip.IsAlive, Witnessed: s.layout.Witnessed,
 		DeadFor: func(p ids.Node) time.Duration { ago, _ := s.tracker.Silence(p); return ago },
 		Claims:  s.claims, Volumes: s.refs, Changes: s.refs.Applied,
-		BesideOldCompressor: func() bool { return !s.file.Info().ClusterVersion().Has(clusterversion.ShardCompressor) },
-		Recovering:          s.recovery.Unfinished, Hold: s.replicas.Contradiction,
+		Recovering: s.recovery.Unfinished, Hold: s.replicas.Contradiction,
 		Votes:   func() int { return len(s.layout.Voters()) },
 		Leaving: func() bool { return s.layout.Unseated() != nil },
 		Kept:    func(yield func(ids.BlockName) bool) error { return s.lostChanges.Pinned(yield) },

@@ -38,17 +38,12 @@ func (lv *Leaver) unplaced(selves map[ids.Node]members.Report) string {
 // fenceWriters has one keeper fence all volumes, once. The keepers fetch only referenced blocks, so a delayed writer
 // could otherwise refer to a block after all the nodes that stored it have left.
 func (lv *Leaver) fenceWriters(ctx context.Context, keepers []ids.Node) error {
-	for _, k := range keepers {
-		if lv.fenced.Load() {
-			break
-		}
-		if err := lv.cfg.Collector.FenceWriters(ctx, k); err == nil {
-			lv.fenced.Store(true)
-		} else if !errs.Has(err, errs.NotSupported) { // if all keepers run release 0.4, the node leaves as under that release
-			return err
-		}
+	if lv.fenced.Load() || len(keepers) == 0 {
+		return nil
 	}
-	return nil
+	err := lv.cfg.Collector.FenceWriters(ctx, keepers[0])
+	lv.fenced.Store(err == nil)
+	return err
 }
 
 // uninformed makes each keeper read all volumes once. It returns "" if all had done so before the call, so that their
@@ -65,6 +60,18 @@ func (lv *Leaver) uninformed(ctx context.Context, keepers []ids.Node) (why strin
 		why = fmt.Sprintf("for %v to learn which blocks it must now store", k)
 	}
 	return why
+}
+
+// unsettled describes the compressed stripes that cannot replace this node's pieces yet, or returns "".
+func (lv *Leaver) unsettled(ctx context.Context) (string, error) {
+	if lv.settled.Load() {
+		return "", nil
+	}
+	n, err := lv.cfg.Collector.SettleStripes(ctx)
+	if lv.settled.Store(err == nil && n == 0); n > 0 {
+		return fmt.Sprintf("for the other nodes to confirm their compressed shards of every block (%d are unconfirmed)", n), nil
+	}
+	return "", err
 }
 
 // Blocker describes what keeps this node from leaving, or returns "". It keeps in unseated whether the node was in
@@ -124,6 +131,7 @@ func (lv *Leaver) Blocker(ctx context.Context, unseated *bool) (string, error) {
 	if !*unseated {
 		*unseated = true
 		lv.fenced.Store(false)
+		lv.settled.Store(false)
 		lv.caughtUp.Clear()
 		return "for every volume to end the writes that rely on this node", nil
 	}
@@ -138,6 +146,9 @@ func (lv *Leaver) Blocker(ctx context.Context, unseated *bool) (string, error) {
 	}
 	if why := missing(lv.cfg.Layout.Keepers(voters), lv.cfg.Authority.Signs(), leaders, selves); why != "" {
 		return why, nil
+	}
+	if why, err := lv.unsettled(ctx); why != "" || err != nil {
+		return why, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, lv.FlushLimit)
 	defer cancel()

@@ -343,21 +343,6 @@ func TestChainMemberIsReplaced(t *testing.T) {
 	}
 }
 
-func TestChainWithRelease04(t *testing.T) {
-	for _, old := range [][]ids.Node{{1}, {2, 3}, {1, 2, 3}} {
-		onNetwork(t, fmt.Sprint(old), 3, func(t *testing.T, c *cluster, _ *network) {
-			for _, n := range old {
-				c.downgrade(n)
-			}
-			for i := range 8 {
-				if name, took, err := c.putLarge(100, i); err != nil || took > 0 || len(c.has(name)) != 3 {
-					t.Errorf("%v after %v, on %v", err, took, c.has(name))
-				}
-			}
-		})
-	}
-}
-
 // A node stores the block of a bad chain, but forwards it to nobody, and says so.
 func TestBadChainIsNotForwarded(t *testing.T) {
 	onNetwork(t, "", 11, func(t *testing.T, c *cluster, nw *network) {

@@ -8,6 +8,8 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/store/claims"
+	"github.com/unum-os/unum/internal/store/claims/claimdb"
 	"github.com/unum-os/unum/internal/store/placement"
 )
 
@@ -15,7 +17,8 @@ import (
 // table designates it, and does not release that claim without asking again, so two nodes never rely on each other.
 func (gc *Collector) unconfirmed(ctx context.Context, place *placement.Map, v ids.Volume, names []ids.BlockName) []ids.BlockName {
 	if place.Striped(v) {
-		return gc.unconfirmedStripes(ctx, place, v, names)
+		all, _ := gc.census.ask(ctx, names)
+		return gc.unconfirmedStripes(ctx, place, v, names, all)
 	}
 	ask := map[ids.Node][]int{}
 	lacks := make([]bool, len(names))
@@ -59,10 +62,10 @@ func (gc *Collector) confirmCopies(ctx context.Context, node ids.Node, v ids.Vol
 	return has, nil
 }
 
-// unconfirmedStripes is unconfirmed for a striped volume: it returns the blocks of which not all K+M shards are confirmed.
-func (gc *Collector) unconfirmedStripes(ctx context.Context, place *placement.Map, v ids.Volume, names []ids.BlockName) (out []ids.BlockName) {
+// unconfirmedStripes returns the blocks of a striped volume of which not all K+M shards are confirmed with one payload.
+// It has the holders agree on one where they differ. all is the blocks' census, which saves reading incomplete stripes.
+func (gc *Collector) unconfirmedStripes(ctx context.Context, place *placement.Map, v ids.Volume, names []ids.BlockName, all []holdings) (out []ids.BlockName) {
 	ask, m := map[ids.Node][]int{}, confirmMsg{Volume: v}
-	all, _ := gc.census.ask(ctx, names) // saves reading the shards of incomplete stripes
 	for i, name := range names {
 		if s := place.Stripe(v, name); all[i].complete(s) {
 			m.Form = s.Form
@@ -103,4 +106,34 @@ func (gc *Collector) unconfirmedStripes(ctx context.Context, place *placement.Ma
 		}
 	}
 	return out
+}
+
+// SettleStripes checks the complete, compressed stripes of the blocks of which this node has a piece, and returns how many
+// are not confirmed with one payload yet. Repair counts shards without reading them, so it takes a stripe of two payloads
+// for redundant. A node must therefore not leave before the result is 0. Each call rereads all those stripes.
+func (gc *Collector) SettleStripes(ctx context.Context) (unsettled int, _ error) {
+	place := gc.cfg.Placement()
+	for _, v := range place.Table().Volumes {
+		if !v.Compressed || !place.Striped(v.ID) {
+			continue
+		}
+		err := gc.cfg.Claims.Each(claimdb.All, v.ID, claimdb.Everything, func(page []claims.Record) error {
+			names := make([]ids.BlockName, len(page))
+			for i := range page {
+				names[i] = page[i].Name
+			}
+			all, _ := gc.census.ask(ctx, names)
+			unsettled += len(gc.unconfirmedStripes(ctx, place, v.ID, names, all))
+			for i, h := range all {
+				if h.doubt == nil && !h.complete(place.Stripe(v.ID, names[i])) { // repair knows what that block lacks
+					unsettled--
+				}
+			}
+			return context.Cause(ctx)
+		})
+		if err != nil {
+			return 0, err
+		}
+	}
+	return unsettled, nil
 }

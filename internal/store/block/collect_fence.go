@@ -62,7 +62,7 @@ const methodFence = "block.fence"
 
 // FenceWriters makes every volume refuse new references to the blocks that were stored before the call. A writer that
 // has yet to commit such a reference stores its blocks again. Another storage node does the work, because the caller
-// may have lost its replicas. A node of release 0.4 fails with class NotSupported.
+// may have lost its replicas.
 func (gc *Collector) FenceWriters(ctx context.Context, through ids.Node) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*fenceLimit)
 	defer cancel()

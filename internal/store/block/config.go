@@ -51,9 +51,6 @@ type Config struct {
 
 	// Packed reports whether a volume's blocks are to take less room on the disks, for some work. Nil: none's are.
 	Packed func(ids.Volume) bool
-	// BesideOldCompressor reports whether the cluster may have, or go back to, a release that compresses blocks to other
-	// bytes. This node then compresses no block for a stripe. It may be nil.
-	BesideOldCompressor func() bool
 
 	// Changes returns a number that grows while files are changed, on whichever node: repair makes way
 	// then. It may not block. Nil: only gets, puts and hints tell that programs work.

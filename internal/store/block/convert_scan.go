@@ -77,7 +77,6 @@ func (cv *Converter) classify(s *scan, place *placement.Map, r ref, h holdings, 
 	case duty.repairs():
 		cv.list.add(entryFor(place, r, time.Now().Add(cv.times.settle)))
 	case duty != convertCopy || !begun && cv.isYoung(r.name):
-	case !cv.mayCompress(stripe.Form):
 	case stripe.Spread && !slices.ContainsFunc(stripe.Holders, blocked) && len(s.todo) < maxWanted:
 		s.todo = append(s.todo, candidate{r, begun})
 	}

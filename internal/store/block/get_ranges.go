@@ -117,7 +117,6 @@ type rangeBatch struct {
 
 	answer []byte             // verified; nil if the request failed
 	buf    *blockrange.Buffer // holds the answer of this node
-	err    error
 }
 
 // run asks nodes until each range is done, and returns false if ctx ends first. Like a get, it asks the next node when
@@ -232,7 +231,7 @@ func (q *rangeQuery) receive(b *rangeBatch) {
 			if cache := q.rr.cfg.DiskCache; cache != nil && b.node != q.rr.cfg.Self {
 				cache.RecordRange(r, int(a.size()))
 			}
-		case a != nil && a.size() == sizeWhole, errs.Has(b.err, errs.NotSupported):
+		case a != nil && a.size() == sizeWhole:
 			q.giveUp(i)
 		default:
 			q.askNext(i)
@@ -248,7 +247,7 @@ func (rr *rangeReader) request(ctx context.Context, b *rangeBatch) {
 	if b.node == rr.cfg.Self {
 		rr.readLocal(b)
 	} else {
-		b.answer, b.err = rr.readPeer(ctx, b.node, b.spans)
+		b.answer, _ = rr.readPeer(ctx, b.node, b.spans) // another node is asked, and getWhole reports why none answers
 	}
 }
 

@@ -10,7 +10,6 @@ import (
 	"github.com/unum-os/unum/internal/base/buffer"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/base/wire"
 )
 
 func (e endpoint) HandleBorrowing(method string, h func(context.Context, ids.Node, []byte, *buffer.Buffer) (any, []byte, error)) {
@@ -160,19 +159,4 @@ func (e wiredEndpoint) Call(ctx context.Context, to ids.Node, method string, req
 		return nil, err
 	}
 	return e.nw.carry(ctx, edge{to, e.self}, answer)
-}
-
-// downgrade makes a node take puts as release 0.4 does.
-func (c *cluster) downgrade(n ids.Node) {
-	put := c.handlers[n][MethodPut]
-	c.handlers[n][MethodPut] = func(ctx context.Context, from ids.Node, req, data []byte) (any, []byte, error) {
-		var m nameMsg
-		if err := wire.Unmarshal(req, &m); err != nil {
-			return nil, nil, err
-		}
-		return put(ctx, from, wire.MustMarshal(m), data)
-	}
-	c.handlers[n][methodAwait] = func(context.Context, ids.Node, []byte, []byte) (any, []byte, error) {
-		return nil, nil, errs.E(errs.NotSupported, methodAwait, n.String(), "no such method")
-	}
 }

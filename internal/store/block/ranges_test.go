@@ -60,9 +60,6 @@ type meteredRPC struct {
 }
 
 func (r meteredRPC) Call(ctx context.Context, to ids.Node, method string, req any, data []byte, resp any) ([]byte, error) {
-	if r.m.handlers[to][method] == nil {
-		return nil, errs.NotSupported.Err()
-	}
 	out, err := r.RPC.Call(ctx, to, method, req, data, resp)
 	if method == MethodRead || method == MethodGet {
 		r.m.requests.Add(1)
@@ -83,7 +80,7 @@ func newMetered(t *testing.T, paged bool) *metered {
 				fs = m.disk
 			}
 			n.dir = t.TempDir()
-			store, err := segment.Open(segment.Config{Dir: n.dir, FS: meteredDisk{fs, m}, Paged: func() bool { return paged }})
+			store, err := segment.Open(segment.Config{Dir: n.dir, FS: meteredDisk{fs, m}, Unpaged: !paged})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -131,7 +128,7 @@ func (c *cluster) flip(n ids.Node, block []byte, off int) {
 }
 
 func TestRandomReadsCostTheirPages(t *testing.T) {
-	for name, paged := range map[string]bool{"paged records": true, "records of release 0.4": false} {
+	for name, paged := range map[string]bool{"paged records": true, "records without page checksums": false} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				m, b := newMetered(t, paged), data(1, ids.MaxBlock)
@@ -254,7 +251,6 @@ func TestRangesFailOver(t *testing.T) {
 		},
 		"a peer is silent": func(m *metered, first ids.Node) { set(m.cluster, m.silent, first, true) },
 		"a peer fails":     func(m *metered, first ids.Node) { set(m.cluster, m.fails, first, errs.Busy.Err()) },
-		"a peer runs 0.4":  func(m *metered, first ids.Node) { delete(m.handlers[first], MethodRead) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -389,7 +385,7 @@ func FuzzDecodeSpans(f *testing.F) {
 }
 
 func BenchmarkReadRange(b *testing.B) {
-	store, err := segment.Open(segment.Config{Dir: b.TempDir(), Paged: func() bool { return true }})
+	store, err := segment.Open(segment.Config{Dir: b.TempDir()})
 	if err != nil {
 		b.Fatal(err)
 	}

@@ -277,7 +277,8 @@ func (r *repairList) endAttempt(w *repairEntry, lost bool, err error) {
 	if r.entries[w.name] != w { // no longer wanted
 		return
 	}
-	if was := w.verdict.place; w.striped && was != nil && was != r.cfg.Placement() { // a walk may rely on this entry for another duty
+	// The entry may stand for another duty now: a walk under a new placement relies on it, and a shard may follow a copy.
+	if v := w.verdict; w.striped && v.place != nil && (v.place != r.cfg.Placement() || v.duty == fetchCopy && err == nil) {
 		w.verdict = verdict{}
 		heap.Push(&r.due, w)
 		poke(r.wake)

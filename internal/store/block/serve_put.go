@@ -27,7 +27,7 @@ const (
 	maxReason = 1 << 10
 )
 
-// putMsg is the request of MethodPut. The answer has one byte if the node forwards the block. Release 0.4 never does.
+// putMsg is the request of MethodPut. The answer has one byte if the node forwards the block.
 type putMsg struct {
 	nameMsg
 	Chain *chainMsg `cbor:"20,keyasint,omitempty"`

@@ -15,7 +15,7 @@ import (
 
 // MethodRead reads ranges of blocks. The data of a call has a block's name, an offset and a length for each range. The
 // answer has the block's size, the range's blockrange.Sum and the bytes for each. Where the size is sizeAbsent or
-// sizeWhole, the rest is zeros. Numbers have 32 bits and are little endian. Release 0.4 lacks the method.
+// sizeWhole, the rest is zeros. Numbers have 32 bits and are little endian.
 const MethodRead = "block.read"
 
 const (

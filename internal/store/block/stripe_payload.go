@@ -11,8 +11,8 @@ import (
 	"github.com/unum-os/unum/internal/store/erasure"
 )
 
-// Holders compress a block independently, and two releases can get different payloads, whose shards do not decode
-// together. A payload that K shards share therefore takes precedence over a holder's own.
+// Holders compress a block independently, and stored shards may come from a release that got another payload. Shards of
+// two payloads do not decode together. A payload that K shards share therefore takes precedence over a holder's own.
 
 // fetchShards reads the shards that a census has found, except those that have been dropped since.
 func (ce *census) fetchShards(ctx context.Context, name ids.BlockName, h holdings) (all map[piece]erasure.Shard, failed error) {
@@ -79,12 +79,6 @@ func (h holdings) hasCompressedStripe() bool {
 	return slices.ContainsFunc(h.pieces, func(p piece) bool { return p.Form.Compresses() && h.count(p.Form) >= p.Form.K() })
 }
 
-// mayCompress reports whether this node may compress a block itself for shards of a form. Beside a release with another
-// compressor it may not, because that release's holders would complete the stripe with their own payload.
-func (e *env) mayCompress(form erasure.Form) bool {
-	return !form.Compresses() || e.cfg.BesideOldCompressor == nil || !e.cfg.BesideOldCompressor()
-}
-
 // choosePayload returns the payload from which this node must cut its shard of a block, so that the shard fits those of
 // the other holders. It prefers the payload of that form's shards, then that of an earlier layout, and compresses the
 // block only as a last resort. Class Unavailable means that the right payload cannot be known now.
@@ -97,34 +91,33 @@ func (pm *pieceMaker) choosePayload(ctx context.Context, name ids.BlockName, for
 	}
 	all, _ := pm.census.ask(ctx, []ids.BlockName{name})
 	h := all[0]
-	if got.payload.Form.Compresses() && h.count(form) < form.K() {
-		return got.payload.WithForm(form), nil
-	}
-	var shards map[piece]erasure.Shard
-	var failed error
-	if h.count(form) > 0 || h.hasCompressedStripe() || !h.sawAll() {
+	shards, failed := map[piece]erasure.Shard{}, h.doubt
+	if h.count(form) > 0 || !got.payload.Form.Compresses() && h.hasCompressedStripe() {
 		shards, failed = pm.census.fetchShards(ctx, name, h)
 	}
 	_, payloads := pm.reader.decodeStripes(name, shards)
-	if payload, ok := sharedPayload(payloads, form); ok {
+	if payload, ok := payloads[form]; ok {
 		return payload, nil
 	}
-	if failed != nil && h.hasCompressedStripe() {
-		return erasure.Payload{}, failed
+	if failed != nil { // the unread shards may have another payload
+		return erasure.Payload{}, errs.E(errs.Unavailable, "make shard", short(name), "the other shards cannot be compared: %v", failed)
 	}
-	if !pm.mayCompress(form) {
-		return erasure.Payload{}, errs.E(errs.Unavailable, "make shard", short(name), "compressing it must wait until the upgrade is finalized")
+	if got.payload.Form.Compresses() {
+		payloads[got.payload.Form] = got.payload
 	}
-	own := erasure.NewPayload(form, got.data)
+	payload, ok := sharedPayload(payloads, form)
+	if !ok {
+		payload = erasure.NewPayload(form, got.data)
+	}
 	var foreign []ids.Node
 	for p, s := range shards {
-		if s.Form == form && s.Source != own.Source {
+		if s.Form == form && s.Source != payload.Source {
 			foreign = append(foreign, p.node)
 		}
 	}
 	switch {
 	case len(foreign) == 0:
-		return own, nil
+		return payload, nil
 	case !h.sawAll():
 		return erasure.Payload{}, errs.E(errs.Unavailable, "make shard", short(name), "an earlier release made the other shards, and too few of them are reachable")
 	}

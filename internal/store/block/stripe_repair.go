@@ -29,7 +29,6 @@ func (d duty) repairs() bool { return d != noDuty && d != convertCopy }
 // dutyFor decides about a block of a striped volume.
 func (ls *localStore) dutyFor(place *placement.Map, v ids.Volume, name ids.BlockName, h holdings) duty {
 	replicated, stripe, layout := h.count(0) > 0, place.Stripe(v, name), place.Layout(v)
-	deferred := !ls.mayCompress(stripe.Form) && !h.hasCompressedStripe() // until an upgrade is finalized
 	switch {
 	case !place.Striped(v) || h.complete(stripe):
 		return noDuty
@@ -39,11 +38,9 @@ func (ls *localStore) dutyFor(place *placement.Map, v ids.Volume, name ids.Block
 		return fetchCopy
 	case !ls.lacksShard(place, v, name):
 		return noDuty
-	case deferred && !ls.cfg.Local.Has(name) && slices.Contains(h.interimKeepers(stripe, layout), ls.cfg.Self):
-		return fetchCopy
-	case !deferred && layout.DependsOnShards(h.count(0), h.count(stripe.Form)):
+	case layout.DependsOnShards(h.count(0), h.count(stripe.Form)):
 		return rebuildShard
-	case !deferred && h.count(0) <= layout.M && h.hasEarlierShards(stripe): // nobody repairs those
+	case h.hasEarlierShards(stripe): // nobody repairs those, and the nodes that would keep copies may no longer want them
 		return rebuildShard
 	}
 	return convertCopy
@@ -52,17 +49,6 @@ func (ls *localStore) dutyFor(place *placement.Map, v ids.Volume, name ids.Block
 // hasEarlierShards reports whether a block has shards of another layout than its stripe's.
 func (h holdings) hasEarlierShards(s placement.Stripe) bool {
 	return slices.ContainsFunc(h.pieces, func(p piece) bool { return p.Form != 0 && p.Form != s.Form })
-}
-
-// interimKeepers returns the holders that keep a copy of a block while a change of its layout is deferred. Nobody repairs
-// the shards of the earlier layout, so the block needs M+1 copies. The holders that lack their shards provide them, because
-// only they are sure to have an open want. Fewer than K holders have a shard, so there are enough.
-func (h holdings) interimKeepers(s placement.Stripe, l erasure.Layout) []ids.Node {
-	if !h.hasEarlierShards(s) {
-		return nil
-	}
-	lacking := slices.DeleteFunc(slices.Clone(s.Holders), func(n ids.Node) bool { return h.hasShard(s, n) })
-	return lacking[:min(len(lacking), l.M+1)]
 }
 
 // consistsOfShards reports whether a block of a striped volume certainly needs no copy on this node.

@@ -81,7 +81,7 @@ func (ck *Checker) compareShards(ctx context.Context, name ids.BlockName, h hold
 		}
 		foreign := s.Form.Compresses() && payload.Source != s.Source
 		// Such a shard is useless only if no absent or future shards can complete its stripe.
-		if _, complete := payloads[s.Form]; foreign && !complete && !(sawAll && ck.mayCompress(s.Form)) {
+		if _, complete := payloads[s.Form]; foreign && !complete && !sawAll {
 			continue
 		}
 		if want := payload.Shard(name, s.Row); payload.Source != s.Source || !bytes.HasSuffix(want, s.Data) {

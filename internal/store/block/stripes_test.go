@@ -156,6 +156,13 @@ func (s *striped) build(id ids.Node) {
 	n.Converter.age(0)
 	found, _ := n.Converter.scan(ctx, place)
 	n.Converter.convertSome(ctx, place, found.todo, time.Now().Add(time.Hour))
+	s.repair(id)
+}
+
+// repair is build without the conversion.
+func (s *striped) repair(id ids.Node) {
+	n, ctx := s.nodes[id], s.t.Context()
+	n.readVolumes(ctx)
 	n.repairer.walk(ctx)
 	due, _ := n.repairer.list.popDue(time.Now().Add(time.Hour))
 	n.repairer.rank(ctx, due)

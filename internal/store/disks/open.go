@@ -48,8 +48,8 @@ type Config struct {
 	Explain func(error) error
 	// Protect, if set, unlocks or encrypts the node's directory on an extra disk before that is used.
 	Protect func(dir string) error
-	// Paged and Matches are those of segment.Config, for the extra disks. A block that does not match is not moved either.
-	Paged   func() bool
+	// Unpaged and Matches are those of segment.Config, for the extra disks. A block that does not match is not moved either.
+	Unpaged bool
 	Matches func(segment.Name, []byte) bool
 	FS      disk.FS
 	Log     *slog.Logger
@@ -328,7 +328,7 @@ func (s *Set) openStore(ctx context.Context, m *member) (err error) {
 		_ = disk.SyncDir(s.cfg.FS, s.primary.Dir())
 	}
 	m.store, err = call(m, s.cfg.hangAfter, func() (*segment.Store, error) {
-		return segment.Start(segment.Config{Dir: storeDir(m.path), FS: s.cfg.FS, Log: s.cfg.Log, Paged: s.cfg.Paged, Matches: s.cfg.Matches,
+		return segment.Start(segment.Config{Dir: storeDir(m.path), FS: s.cfg.FS, Log: s.cfg.Log, Unpaged: s.cfg.Unpaged, Matches: s.cfg.Matches,
 			IndexDir: s.indexDir(m), IndexCache: max(extraCache/int64(len(s.members)-1), minCache)})
 	})
 	if err != nil {

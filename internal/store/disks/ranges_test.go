@@ -12,7 +12,7 @@ import (
 func TestRangesOnExtraDisks(t *testing.T) {
 	for _, paged := range []bool{false, true} {
 		m := newMachine(t, "/a", "/b")
-		m.cfg.ExtraOnly, m.cfg.Paged = true, func() bool { return paged }
+		m.cfg.ExtraOnly, m.cfg.Unpaged = true, !paged
 		must(t, m.restart())
 		for i := range 20 {
 			name, data := block(i)

@@ -80,7 +80,8 @@ func TestGolden(t *testing.T) {
 	}
 }
 
-// A change of this sum is no change of the format, but it needs a feature like clusterversion.ShardCompressor.
+// A change of this sum is no change of the format, but it needs a feature in package clusterversion: holders that
+// run two releases would fill one stripe with two payloads.
 func TestCompressorIsUnchanged(t *testing.T) {
 	sum := sha256.Sum256(NewPayload(4|compressing, text(ids.MaxBlock)).Shard(testName, 5))
 	if got := fmt.Sprintf("%x", sum[:8]); got != "d2a7b03311af95c4" {

@@ -490,9 +490,9 @@ func (s *Store) create(n, reserve int64) error {
 	if err != nil {
 		return s.uncreated(path, nil, err)
 	}
-	version := uint32(versionPacked)
-	if s.paged() {
-		version = versionPaged
+	version := uint32(versionPaged)
+	if s.cfg.Unpaged {
+		version = versionPacked
 	}
 	h := appendSegmentHeader(make([]byte, 0, headerSize), segmentHeader{store: s.id, version: version, number: num, prev: s.last, prevLen: s.lastLen})
 	page := make([]byte, headerSize)

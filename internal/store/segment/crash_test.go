@@ -45,7 +45,7 @@ func cleaning(m disk.FS) ([]Block, error) {
 	var err error
 	acked := map[int]Block{}
 	for life := range 2 {
-		s, oerr := Open(Config{Dir: "/s", SegmentSize: minSegment, FS: m, Paged: func() bool { return life > 0 }, Matches: func(Name, []byte) bool { return true }})
+		s, oerr := Open(Config{Dir: "/s", SegmentSize: minSegment, FS: m, Unpaged: life == 0, Matches: func(Name, []byte) bool { return true }})
 		if oerr != nil {
 			err = errors.Join(err, oerr)
 			continue
@@ -90,7 +90,7 @@ func puts(m disk.FS) (acked []Block, err error) {
 	i := 0
 	next := func(size int) Block { i++; return block(i, size) }
 	for life := range 2 {
-		s, oerr := Open(Config{Dir: "/s", SegmentSize: minSegment, FS: m, Paged: func() bool { return life > 0 }, Matches: func(Name, []byte) bool { return true }})
+		s, oerr := Open(Config{Dir: "/s", SegmentSize: minSegment, FS: m, Unpaged: life == 0, Matches: func(Name, []byte) bool { return true }})
 		if oerr != nil {
 			err = errors.Join(err, oerr)
 			continue

@@ -25,7 +25,7 @@
 //	scrub.json             verification progress; dispensable
 //
 // A put may ask for a compressed ("packed") payload. The record marks it, and reads decompress it.
-// Other records are paged once Config.Paged allows it, so that ReadRange can verify a part of them.
+// Other records are paged, unless they predate page checksums, so that ReadRange can verify a part of them.
 // A record's header is bound to its position by a checksum salted with the store, segment and
 // offset, and says how much of the segment was durable when it was written. A segment's header
 // gives the final length of the previous segment.

@@ -15,17 +15,9 @@ var (
 	ErrNoTable = errors.New("the block has no page checksums")
 )
 
-// paged reports whether new records get page checksums. Once it has said so, it always does.
-func (s *Store) paged() bool {
-	if !s.pagedSeen.Load() && s.cfg.Paged != nil && s.cfg.Paged() {
-		s.pagedSeen.Store(true)
-	}
-	return s.pagedSeen.Load()
-}
-
 // addTable gives a record its page checksums, if it is to have them.
 func (s *Store) addTable(r *pending) {
-	if !r.packed && len(r.Data) > 0 && s.paged() {
+	if !r.packed && len(r.Data) > 0 && !s.cfg.Unpaged {
 		r.table = blockrange.NewTable(r.Name, r.Data)
 	}
 }
@@ -33,7 +25,7 @@ func (s *Store) addTable(r *pending) {
 // addTableToCopy is addTable for a copy. A read by range trusts page checksums as it would the block's hash. A payload can
 // be wrong despite its own checksum, so it must match its name first. Otherwise the copy's first read hashes it, and drops it.
 func (s *Store) addTableToCopy(r *pending) {
-	if r.table == nil && !r.packed && s.paged() && s.cfg.Matches != nil && s.cfg.Matches(r.Name, r.Data) {
+	if r.table == nil && !r.packed && s.cfg.Matches != nil && s.cfg.Matches(r.Name, r.Data) {
 		s.addTable(r)
 	}
 }

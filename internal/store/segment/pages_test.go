@@ -15,8 +15,6 @@ import (
 	"github.com/unum-os/unum/internal/store/blockrange"
 )
 
-func always() bool { return true }
-
 // isTestBlock stands in for the hash, which the names of the tests' blocks are not.
 func isTestBlock(name Name, data []byte) (is bool) {
 	for _, b := range blocks.Range {
@@ -54,7 +52,7 @@ func fileBytes(t *testing.T, m *disk.Mem, path string) []byte {
 
 func TestReadRange(t *testing.T) {
 	m, r := disk.NewMem(), rand.New(rand.NewPCG(1, 2))
-	cfg := Config{Dir: "/s", FS: m, SegmentSize: 2 << 20, Paged: always}
+	cfg := Config{Dir: "/s", FS: m, SegmentSize: 2 << 20}
 	s := open(t, cfg)
 	var all []Block
 	for i, size := range []int{1, 60, 61, 4095, 4096, 4097, 100_000, MaxData - 1, MaxData, MaxData} {
@@ -86,10 +84,10 @@ func TestReadRange(t *testing.T) {
 	}
 }
 
-// Until it may, the store writes nothing that release 0.4 cannot read. Afterwards it holds both kinds of records.
+// A store holds both kinds of records, and cleaning gives the old ones page checksums.
 func TestOldAndPagedRecords(t *testing.T) {
-	m, finalized := disk.NewMem(), false
-	cfg := Config{Dir: "/s", FS: m, SegmentSize: minSegment, Paged: func() bool { return finalized }, Matches: isTestBlock}
+	m := disk.NewMem()
+	cfg := Config{Dir: "/s", FS: m, SegmentSize: minSegment, Unpaged: true, Matches: isTestBlock}
 	s := open(t, cfg)
 	all := fill(t, s, 30, 15_000)
 	drop(s, all, func(i int) bool { return i%2 == 0 })
@@ -114,7 +112,9 @@ func TestOldAndPagedRecords(t *testing.T) {
 	}
 	wantRange(t, s, all[0], 5000, 100)
 
-	finalized = true
+	s.Close()
+	cfg.Unpaged = false
+	s = open(t, cfg)
 	fresh := block(100, 100) // it would fit into the active segment
 	put(t, s, fresh)
 	if v := fileBytes(t, m, s.segmentPath(s.at(fresh.Name).segment))[8]; v != versionPaged {
@@ -132,7 +132,7 @@ func TestOldAndPagedRecords(t *testing.T) {
 
 func TestFlippedPage(t *testing.T) {
 	m := disk.NewMem()
-	s := open(t, Config{Dir: "/s", FS: m, Paged: always, Matches: isTestBlock})
+	s := open(t, Config{Dir: "/s", FS: m, Matches: isTestBlock})
 	b := block(1, 20_000)
 	put(t, s, b)
 	flipIn(t, m, s.segmentPath(1), int64(s.at(b.Name).off)+recordSize+5000)
@@ -154,7 +154,7 @@ func TestFlippedPageChecksum(t *testing.T) {
 		},
 	} {
 		m := disk.NewMem()
-		s := open(t, Config{Dir: "/s", FS: m, Paged: always, Matches: isTestBlock})
+		s := open(t, Config{Dir: "/s", FS: m, Matches: isTestBlock})
 		put(t, s, b)
 		put(t, s, later)
 		if found, err := mend(s); found || err != nil {
@@ -162,7 +162,7 @@ func TestFlippedPageChecksum(t *testing.T) {
 		}
 		flipIn(t, m, s.segmentPath(1), s.at(b.Name).tableOff()+5)
 		m = m.Crash(0)
-		s = open(t, Config{Dir: "/s", FS: m, Paged: always, Matches: isTestBlock})
+		s = open(t, Config{Dir: "/s", FS: m, Matches: isTestBlock})
 		if err := rangeError(s, b.Name, 4096, 10); !errs.Has(err, errs.Corrupt) {
 			t.Fatalf("before %s: %v", name, err)
 		}
@@ -176,11 +176,11 @@ func TestFlippedPageChecksum(t *testing.T) {
 
 func TestTornPageChecksums(t *testing.T) {
 	m := disk.NewMem()
-	s := open(t, Config{Dir: "/s", FS: m, Paged: always, Matches: isTestBlock})
+	s := open(t, Config{Dir: "/s", FS: m, Matches: isTestBlock})
 	b := block(1, 20_000)
 	put(t, s, b)
 	flipIn(t, m, s.segmentPath(1), s.at(b.Name).tableOff()+5)
-	s = open(t, Config{Dir: "/s", FS: m.Crash(0), Paged: always})
+	s = open(t, Config{Dir: "/s", FS: m.Crash(0)})
 	if wantRange(t, s, b, 0, len(b.Data)); len(s.Damage()) > 0 {
 		t.Fatalf("a crash was taken for damage: %v", s.Damage())
 	}
@@ -188,11 +188,12 @@ func TestTornPageChecksums(t *testing.T) {
 
 // A record without page checksums may have been wrong since its put, which each read of the whole block would notice.
 func TestCleaningDoesNotVouchForWrongBytes(t *testing.T) {
-	finalized := false
-	s := open(t, Config{Dir: "/s", FS: disk.NewMem(), Paged: func() bool { return finalized }, Matches: isTestBlock})
+	m := disk.NewMem()
+	s := open(t, Config{Dir: "/s", FS: m, Unpaged: true})
 	good, wrong := block(1, 20_000), Block{block(2, 20_000).Name, block(3, 20_000).Data}
 	put(t, s, good, wrong)
-	finalized = true
+	s.Close()
+	s = open(t, Config{Dir: "/s", FS: m, Matches: isTestBlock})
 	if _, err := s.move(t.Context(), []place{{good.Name, s.at(good.Name)}, {wrong.Name, s.at(wrong.Name)}}); err != nil {
 		t.Fatal(err)
 	}
@@ -203,7 +204,7 @@ func TestCleaningDoesNotVouchForWrongBytes(t *testing.T) {
 }
 
 func TestWrongIndexEntry(t *testing.T) {
-	s := open(t, Config{Dir: "/s", FS: disk.NewMem(), Paged: always, Matches: isTestBlock})
+	s := open(t, Config{Dir: "/s", FS: disk.NewMem(), Matches: isTestBlock})
 	a, b := block(1, 20_000), block(2, 20_000)
 	put(t, s, a, b)
 	ea, eb := s.at(a.Name), s.at(b.Name)

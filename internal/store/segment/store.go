@@ -9,7 +9,6 @@ import (
 	"log/slog"
 	"path/filepath"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -32,8 +31,8 @@ type Config struct {
 	IndexDir   string // of the index's database, whose parent must exist; "index" in Dir
 	IndexCache int64  // bytes of memory for the database; 32 MiB
 
-	// Paged reports whether records may have page checksums, which release 0.4 cannot read. Nil: they may not.
-	Paged func() bool
+	// Unpaged makes the store write records without page checksums, so that tests can read such stored data.
+	Unpaged bool
 	// Matches reports whether data is the block of that name. Clean gives page checksums only to the copies that match.
 	Matches func(name Name, data []byte) bool
 
@@ -54,7 +53,6 @@ type Store struct {
 	id         storeID
 	identified bool // a load has ended, so id is final
 	files      *files
-	pagedSeen  atomic.Bool       // see paged
 	tables     blockrange.Tables // of blocks whose records have no valid page checksums
 
 	// The leader's: only the put that leads, or Open, or Close when nobody
