@@ -14,8 +14,8 @@ import (
 )
 
 // A transfer leaves out the files whose content the source has lost. Its result is an incomplete state, which gets
-// another name than the source's snapshot, so that nobody builds on it without knowing what it lacks: neither release
-// 0.4, nor a former source after a promotion.
+// another name than the source's snapshot, so that nobody builds on it without knowing what it lacks, such as a
+// former source after a promotion.
 
 const (
 	// gapsXattr is an attribute of a mirror's root, with the gaps of an incomplete state. A source cannot set it.

@@ -2,7 +2,6 @@ package mirrors
 
 import (
 	"context"
-	"slices"
 	"strings"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -38,20 +37,6 @@ func keptName(shown string, lacking gaps, r *pullReply) string {
 		return beforeLossPrefix + rest
 	}
 	return ""
-}
-
-// checkSafe refuses a transfer from a base if the mirror would let the only copy of its present state expire, as
-// release 0.4 does.
-//
-// That release lists the shown state first, and again among its snapshots. If the first name is not repeated, the mirror
-// shows something else, such as the snapshot of a demotion, which never expires. A rollback of the volume is safe too,
-// because the source keeps the earlier state in a snapshot.
-func (q *pullRequest) checkSafe(base string) error {
-	if q.Keeps || len(q.Have) == 0 || base == q.Have[0] || !slices.Contains(q.Have[1:], q.Have[0]) {
-		return nil
-	}
-	return errs.E(errs.Stale, "", "", "the source no longer has the mirror's state, which release 0.4 would not keep; "+
-		"upgrade the mirror's cluster, or promote the mirror with --force and then mirror it again with --demote")
 }
 
 // keepShown takes another snapshot of the shown state. An unfinished transfer is abandoned.

@@ -26,7 +26,7 @@ func TestKeptStates(t *testing.T) {
 		{what: "a failback", shown: unsentPrefix + "x", base: old},
 		{what: "a source that was created again", shown: shown, want: replacedPrefix},
 		{what: "a source that was rolled back", shown: shown, base: old, want: replacedPrefix},
-		{what: "a source that does not know incomplete states", shown: incompleteName(shown), lacking: one, want: replacedPrefix},
+		{what: "a source that cannot continue from an incomplete state", shown: incompleteName(shown), lacking: one, want: replacedPrefix},
 		{what: "a lost file", shown: shown, base: shown, omitted: one, want: beforeLossPrefix},
 		{what: "the same lost file", shown: incompleteName(shown), base: incompleteName(shown), lacking: two, omitted: one},
 		{what: "another lost file", shown: incompleteName(shown), base: incompleteName(shown), lacking: one, omitted: two, want: beforeLossPrefix},
@@ -35,7 +35,6 @@ func TestKeptStates(t *testing.T) {
 		if !strings.HasPrefix(kept, c.want) || (kept == "") != (c.want == "") {
 			t.Errorf("%s: kept as %q, want %q", c.what, kept, c.want)
 		}
-		// Release 0.4 expires exactly the snapshots that sent returns.
 		h := history{{ID: 1, Name: kept}, {ID: 2, Name: next}}
 		if gone := h.expired(2, keepAll, time.Now()); len(gone) > 0 || len(h.sent()) != 1 {
 			t.Errorf("%s: snapshot %q can expire", c.what, kept)
@@ -60,29 +59,6 @@ func TestDamageIsRecognizedAcrossTheLink(t *testing.T) {
 		}
 		if err := errs.Wrap(sitelink.Receive(&link, nil), "update", "f"); isDamage(err) != want || !errs.Has(err, errs.Unavailable) {
 			t.Errorf("class %v: %v counts as damage: %v", class, err, !want)
-		}
-	}
-}
-
-// The requests without Keeps list their snapshots as release 0.4 does.
-func TestSourceProtectsAMirrorThatKeepsNoState(t *testing.T) {
-	old, shown := newName(time.Unix(1, 0), "aaaaaaaa"), newName(time.Unix(2, 0), "aaaaaaaa")
-	following := []string{shown, shown, old}
-	for _, c := range []struct {
-		what, base string
-		q          pullRequest
-		refused    bool
-	}{
-		{what: "the first copy"},
-		{what: "an increment", base: shown, q: pullRequest{Have: following}},
-		{what: "a source that was created again", q: pullRequest{Have: following}, refused: true},
-		{what: "a source that went back in time", base: old, q: pullRequest{Have: following}, refused: true},
-		{what: "a mirror that keeps its state", q: pullRequest{Have: following, Keeps: true}},
-		{what: "a demoted volume", base: old, q: pullRequest{Have: []string{shown, old}}},
-		{what: "that volume after its rollback", base: old, q: pullRequest{Have: []string{old, shown, old}}},
-	} {
-		if err := c.q.checkSafe(c.base); (err != nil) != c.refused {
-			t.Errorf("%s: %v", c.what, err)
 		}
 	}
 }

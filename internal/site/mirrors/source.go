@@ -53,11 +53,10 @@ type pullRequest struct {
 	Resume transfer `cbor:"3,keyasint,omitzero"`
 	Limit  uint64   `cbor:"4,keyasint,omitempty"` // bytes per second
 
-	// Release 0.4 neither sends nor reads these.
 	Omit       bool        `cbor:"5,keyasint,omitempty"` // look for lost files first, and leave them out
 	BaseGaps   []ids.Inode `cbor:"6,keyasint,omitempty"` // what the incomplete state in Have lacks
 	ResumeGaps []ids.Inode `cbor:"7,keyasint,omitempty"` // what the target of Resume lacks
-	Keeps      bool        `cbor:"8,keyasint,omitempty"` // the mirror keeps a state that a transfer does not continue from
+	Keeps      bool        `cbor:"8,keyasint,omitempty"` // always set: a source of release 0.5 otherwise refuses to replace the mirror's state
 }
 
 type pullReply struct {
@@ -160,9 +159,7 @@ func (s *Service) servePull(ctx context.Context, from *sites.Link, request []byt
 	return reply, func(w io.Writer) error {
 		defer done()
 		err := archive.Send(ctx, &paced{ctx: ctx, w: w, rate: q.Limit}, src, target, since)
-		// The snapshot was taken during a restore, or has a lost file, so resuming would never succeed. A mirror of release 0.4
-		// would try regardless, and a full copy is too expensive for it to repeat.
-		if errs.Has(err, errs.Invalid) || archive.IsDamage(err) && since != nil {
+		if errs.Has(err, errs.Invalid) { // the snapshot was taken during a restore, so resuming would never succeed
 			err = errors.Join(err, s.dropSnapshot(asDaemon(ctx), v, sourceName(target.Name)))
 		}
 		return err
@@ -213,9 +210,6 @@ func (s *Service) choose(ctx context.Context, v state.Volume, tag string, q *pul
 	base = meta.Snapshot{}
 	for i := 0; base.ID == 0 && i < min(len(q.Have), maxBases); i++ {
 		base = all.namedAs(q.Have[i], q.BaseGaps)
-	}
-	if err := q.checkSafe(base.Name); err != nil {
-		return base, target, false, err
 	}
 	for _, x := range all {
 		if err == nil && x.ID != base.ID && tagOf(x.Name) == tag {

@@ -104,7 +104,7 @@ func (s *Service) Link(ctx context.Context, req *api.LinkSiteRequest) (_ *api.Si
 		return nil, errs.E(errs.Invalid, "", "", "the token is this cluster's own").WithRemedy("run this command on the other cluster")
 	}
 	// Dialling spends the token, so first check that the cluster can store the link.
-	if _, err := s.cfg.Callers.Do(ctx, state.Command{Rules: state.ObjectRules, Barrier: true}); err != nil {
+	if _, err := s.cfg.Callers.Do(ctx, state.Command{Barrier: true}); err != nil {
 		return nil, err
 	}
 	conn, err := sitelink.Dial(ctx, sitelink.NewIdentity(s.cfg.Key, l.Salt), t.Key, t.Addrs, sitelink.Hello{Secret: t.Secret[:]})

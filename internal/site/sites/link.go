@@ -99,7 +99,7 @@ func (l *Link) record() *objects.Record[Link] {
 func (s *Service) Links() (all []*Link, _ error) {
 	stored, err := s.cfg.State.View().Objects(state.LinkObject)
 	for _, o := range stored {
-		if o.Owner != 0 { // release 0.3 let users store objects of any kind
+		if o.Owner != 0 { // a stored state may date from when users could create objects of any kind
 			continue
 		}
 		r, err := linkStore.Decode(o)

@@ -11,6 +11,7 @@ import (
 	"github.com/unum-os/unum/internal/base/backoff"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/notify"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/site/sitelink"
 )
 
@@ -32,8 +33,9 @@ type peer struct {
 
 type peerStatus struct {
 	session *sitelink.Session
+	usable  bool      // checkRelease has accepted that session
 	offer   *Offer    // nil unless that session has brought one
-	lost    time.Time // since when there is no session
+	lost    time.Time // since when there is no usable session
 	failure error     // and why
 }
 
@@ -62,8 +64,10 @@ func (p *peer) edit(f func(*peerStatus)) {
 func (p *peer) await(ctx context.Context) (*sitelink.Session, error) {
 	for {
 		changed, st := p.changed.Wait(), p.status()
-		if st.session != nil {
+		if st.usable {
 			return st.session, nil
+		} else if st.failure == errSiteTooOld {
+			return nil, st.failure
 		}
 		select {
 		case <-changed:
@@ -96,7 +100,8 @@ func (p *peer) keepDialling() {
 // serve replaces the current session, whose other end may be a former leader, and serves the new one to its end.
 func (p *peer) serve(ctx context.Context, session *sitelink.Session) {
 	var former *sitelink.Session
-	if p.edit(func(st *peerStatus) { former, *st = st.session, peerStatus{session: session} }); former != nil {
+	unchecked := peerStatus{session: session, lost: time.Now(), failure: errs.E(errs.Unavailable, "", "", "it has not told its release yet")}
+	if p.edit(func(st *peerStatus) { former, *st = st.session, unchecked }); former != nil {
 		former.Close()
 	}
 	p.serving.Lock()
@@ -106,7 +111,11 @@ func (p *peer) serve(ctx context.Context, session *sitelink.Session) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(p.ctx, cancel)()
-	asking.Go(func() { p.followOffers(ctx, session) })
+	asking.Go(func() {
+		if p.acceptRelease(ctx, session) {
+			p.followOffers(ctx, session)
+		}
+	})
 	err := session.Serve(ctx, p.handle)
 	p.edit(func(st *peerStatus) {
 		if st.session == session {
@@ -116,7 +125,32 @@ func (p *peer) serve(ctx context.Context, session *sitelink.Session) {
 	})
 }
 
+// acceptRelease makes a session usable once the site's release is known to be supported, and reports whether it is. A
+// refused session stays open, so that the other site learns why its calls fail. Its upgrade ends the session.
+func (p *peer) acceptRelease(ctx context.Context, session *sitelink.Session) bool {
+	for delay := backoff.New(minRedial, maxRedial); ctx.Err() == nil; delay.Wait(ctx) {
+		err := checkRelease(ctx, session)
+		p.edit(func(st *peerStatus) {
+			if st.session == session {
+				st.usable, st.failure = err == nil, err
+			}
+		})
+		if err == nil || err == errSiteTooOld {
+			return err == nil
+		}
+	}
+	return false
+}
+
 func (p *peer) handle(ctx context.Context, method string, request []byte) (any, func(io.Writer) error, error) {
+	if method == methodVersion { // at once, because both ends ask before they accept anything else
+		return clusterversion.Newest, nil, nil
+	}
+	if _, err := p.await(ctx); err == errSiteTooOld {
+		return nil, nil, errCallerTooOld
+	} else if err != nil {
+		return nil, nil, errs.E(errs.Unavailable, "", "", "the link is not ready")
+	}
 	h := p.s.handlers[method]
 	if h == nil {
 		return nil, nil, errs.E(errs.NotSupported, "", "", "its release has no method %.40q", method)

@@ -141,7 +141,7 @@ func (s *Service) Known() (offers map[string]Offer, down map[string]string) {
 		case p.ctx.Err() != nil:
 		case st.offer != nil:
 			offers[p.link.Name] = *st.offer
-		case st.session == nil && time.Since(st.lost) >= downAfter:
+		case !st.usable && time.Since(st.lost) >= downAfter:
 			down[p.link.Name] = errs.Line(st.failure)
 		}
 	}
