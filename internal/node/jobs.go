@@ -94,7 +94,7 @@ func (j *jobParts) open(above jobHooks) (err error) {
 	group := filepath.Join("unum", j.file.Cluster[:8]+"-"+j.id.String())
 	j.addresses = ipam.New(ipam.Config{Self: j.id, State: j.state, RPC: j.ep, Reserved: servicestate.WithAddress,
 		Has: func(id ids.Job) bool { return j.manager == nil || j.manager.MayHave(id) }})
-	j.restarts = restarts.New(restarts.Config{Self: j.id, State: j.state, RPC: j.ep, Log: j.log("restarts")})
+	j.restarts = restarts.New(restarts.Config{Self: j.id, State: j.state, Log: j.log("restarts")})
 	j.manager, err = agent.NewManager(agent.ManagerConfig{Self: j.id, RPC: j.ep, Registry: j.registry, Log: j.log("agent"),
 		Dir: cfg.Dir, Output: cfg.output(), Exe: cfg.Exe, Cgroup: group, CgroupParent: cfg.JobsGroup, Socket: cfg.Socket, Clock: cfg.Clock,
 		Subnet: cfg.JobSubnet, Addresses: j.addresses, Secrets: above.secrets, Heirs: above.heirs, Transactions: j.openTransactions(),

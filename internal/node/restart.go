@@ -12,8 +12,6 @@ import (
 const (
 	// announceLimit bounds the announcement of a restart, and the extension of the leases.
 	announceLimit = 2 * time.Second
-	// noticeLimit bounds the notices that replace a missing announcement.
-	noticeLimit = 300 * time.Millisecond
 	// resignLimit bounds the transfer of the leaderships.
 	resignLimit = 1500 * time.Millisecond
 	// preparedFor is how long a preparation serves further hand-overs. unum down --keep asks for two in a row.
@@ -34,12 +32,7 @@ func (p *restartPreparation) run(n *Node) {
 		return
 	}
 	if err := n.announceRestart(); err != nil {
-		if !errs.Has(err, errs.NotSupported) {
-			n.cfg.Log.Warn("cannot announce the restart; services and virtual machines freeze if it is slow", "err", err)
-		}
-		ctx, cancel := context.WithTimeout(context.Background(), noticeLimit)
-		defer cancel()
-		n.job.restarts.Notify(ctx, n.catalog.StorageNodes())
+		n.cfg.Log.Warn("cannot announce the restart; services and virtual machines freeze if it is slow", "err", err)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), resignLimit)
 	defer cancel()

@@ -3,7 +3,6 @@ package node
 import (
 	"testing"
 
-	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/cluster/state"
 )
@@ -21,12 +20,8 @@ func TestPreparationOfARestart(t *testing.T) {
 		t.Error("a fence has overtaken an announcement")
 	}
 
-	testenv.Await(t, "the node is connected", func() bool { return stays.ep.Connected(goes.id) })
 	if goes.job.restarts.Expected(stays.id) {
-		t.Error("a restart is expected without a notice")
-	}
-	if stays.job.restarts.Notify(f.ctx, []ids.Node{goes.id}); !goes.job.restarts.Expected(stays.id) {
-		t.Error("the notice has no effect")
+		t.Error("a restart is expected without an announcement")
 	}
 
 	if goes.restart.run(goes); goes.replicas.Led() != 0 {

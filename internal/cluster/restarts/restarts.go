@@ -4,9 +4,6 @@
 // An announcement is an object of the cluster state. It lets its node extend leases until Grace after the request,
 // and it binds everybody else until Wait after they first saw it. No two clocks are compared.
 //
-// A cluster whose version lacks clusterversion.AnnouncedRestarts has only notices. A notice is a message that asks for
-// patience. A node may miss or ignore it, so it extends no lease.
-//
 // # Invariants
 //
 //   - An announcement is deleted only by a node that has waited it out, because a shim cannot shorten a lease.
@@ -26,9 +23,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/objects"
-	"github.com/unum-os/unum/internal/cluster/rpc"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 )
@@ -40,14 +35,9 @@ const (
 	// Wait is how long the other nodes respect an announcement. The difference to Grace allows for clocks whose rates
 	// differ by a tenth, and for the kernel's delay in removing an expired address.
 	Wait = 35 * time.Second
-	// noticeWait is how long they respect a notice. It is shorter, because the node's jobs are frozen for most of it.
-	noticeWait = 15 * time.Second
 	// lookEvery is the least pause between two looks at the announcements. Each may be respected that much longer.
 	lookEvery = 500 * time.Millisecond
 )
-
-// methodNotice says that the caller's daemon is about to be replaced: nothing -> nothing.
-const methodNotice = "node.restarting"
 
 // announcements are named by their node. Only the revision of each matters.
 var announcements = objects.Store[struct{}]{Kind: state.RestartObject}
@@ -56,7 +46,6 @@ var announcements = objects.Store[struct{}]{Kind: state.RestartObject}
 type Config struct {
 	Self  ids.Node
 	State *stateclient.Client // with a replica
-	RPC   *rpc.Endpoint
 	Log   *slog.Logger
 }
 
@@ -66,20 +55,10 @@ type Board struct {
 
 	mu        sync.Mutex
 	sightings sightings
-	notices   map[ids.Node]clock.Instant // when each node's latest arrived
 }
 
-// New creates a server node's Board and registers its handler.
-func New(cfg Config) *Board {
-	b := &Board{cfg: cfg, sightings: sightings{}, notices: map[ids.Node]clock.Instant{}}
-	cfg.RPC.Handle(methodNotice, func(_ context.Context, from ids.Node, _, _ []byte) (any, []byte, error) {
-		b.mu.Lock()
-		defer b.mu.Unlock()
-		b.notices[from] = clock.Now()
-		return nil, nil, nil
-	})
-	return b
-}
+// New creates a server node's Board.
+func New(cfg Config) *Board { return &Board{cfg: cfg, sightings: sightings{}} }
 
 // A Grant is the result of an announcement. It extends only a lease that its node still held after Committed: otherwise
 // another node may have taken over without seeing the announcement.
@@ -88,16 +67,8 @@ type Grant struct {
 	Until     clock.Instant // the end of the extended leases
 }
 
-// Announce records that this node's daemon is about to be replaced. It fails with class NotSupported if the cluster's
-// version has no announcements.
+// Announce records that this node's daemon is about to be replaced.
 func (b *Board) Announce(ctx context.Context) (Grant, error) {
-	version, err := b.cfg.State.View().Version()
-	if err != nil {
-		return Grant{}, err
-	}
-	if err := version.Require(clusterversion.AnnouncedRestarts); err != nil {
-		return Grant{}, err
-	}
 	requested := clock.Now()
 	current := func() (state.View, error) { return b.cfg.State.View(), b.cfg.State.Sync(ctx) }
 	if err := announcements.Update(ctx, b.cfg.State.Do, "", b.cfg.Self.String(), current, func(*struct{}) error { return nil }); err != nil {
@@ -106,45 +77,14 @@ func (b *Board) Announce(ctx context.Context) (Grant, error) {
 	return Grant{Committed: clock.Now(), Until: requested.Add(Grace)}, nil
 }
 
-// Notify sends a notice to those of the nodes that this node is connected to. They include the voters, and the candidates
-// for its floating addresses.
-func (b *Board) Notify(ctx context.Context, nodes []ids.Node) {
-	var wg sync.WaitGroup
-	defer wg.Wait()
-	for _, n := range nodes {
-		if n == b.cfg.Self || !b.cfg.RPC.Connected(n) {
-			continue
-		}
-		wg.Go(func() {
-			if _, err := b.cfg.RPC.Call(ctx, n, methodNotice, nil, nil, nil); err != nil { // release 0.4 lacks the method
-				b.cfg.Log.Debug("cannot tell a node of the restart", "to", n, "err", err)
-			}
-		})
-	}
-}
-
 // Expected reports whether a node has recently said that its daemon restarts, so that its jobs and addresses must be left
 // alone. That stays true for a while after the next daemon has started. It is also true if the replica cannot be read.
 func (b *Board) Expected(n ids.Node) bool {
-	if announced, err := b.announced(n); announced || err != nil {
-		return true
+	o, err := b.cfg.State.View().Object(state.RestartObject, n.String())
+	if err != nil {
+		return !errs.Has(err, errs.NotFound)
 	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	at, noticed := b.notices[n]
-	return noticed && clock.Now().Sub(at) < noticeWait
-}
-
-func (b *Board) announced(n ids.Node) (bool, error) {
-	v := b.cfg.State.View()
-	if version, err := v.Version(); err != nil || !version.Has(clusterversion.AnnouncedRestarts) {
-		return false, err
-	}
-	o, err := v.Object(state.RestartObject, n.String())
-	if errs.Has(err, errs.NotFound) {
-		return false, nil
-	}
-	return err == nil && b.binds(o), err
+	return b.binds(o)
 }
 
 func (b *Board) binds(announcement state.Object) bool {
