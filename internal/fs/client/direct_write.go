@@ -15,7 +15,7 @@ type bypass struct {
 }
 
 // The next process must ignore the same ranges. Each is saved in these words of a slot of the kind slotInode without
-// lookups, which release 0.4 frees when it takes over.
+// lookups.
 const (
 	bypassFrom = iota + 6
 	bypassTo

@@ -28,16 +28,13 @@ const seekData, seekHole = 3, 4
 // meter is a node's port that counts the leader's replies.
 type meter struct {
 	port
-	release04    bool // the leader ignores the fields that release 0.4 lacks
 	pages, bytes atomic.Int64
 	extents      atomic.Int64 // in all pages
 }
 
 func (m *meter) Call(ctx context.Context, to ids.Node, method string, req any, data []byte, resp any) ([]byte, error) {
-	if q, ok := req.(server.ExtentsRequest); ok {
-		if m.pages.Add(1); m.release04 {
-			req = server.ExtentsRequest{Caller: q.Caller, Ino: q.Ino, From: q.From}
-		}
+	if method == server.MethodExtents {
+		m.pages.Add(1)
 	}
 	data, err := m.port.Call(ctx, to, method, req, data, resp)
 	if r, ok := resp.(*server.ExtentsReply); ok && err == nil {
@@ -221,81 +218,79 @@ func TestOverwriteDoesNotGrowWithExtents(t *testing.T) {
 func TestPagesAgainstModel(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
-	for _, release04 := range []bool{false, true} {
-		w, r := newWorld(t), rand.New(rand.NewPCG(ownSeed(t), 0))
-		im := w.newImage("f", 6000, 256, 5)
-		var model []byte
-		for i := range im.extents {
-			model = append(model, im.extent(i)...)
-		}
-		size := len(model)
-		isData := bytes.Repeat([]byte{1}, size)
-		c := w.clientAt(&meter{port: port{w.hub, 1}, release04: release04}, 1)
-		c.content.trimAt, c.content.keepUpTo = 64<<10, 1 // only this goroutine's requests may change the model
-		fh := w.open(c, im.ino)
-		change := func(near int) {
-			off := min(max(0, near+r.IntN(8000)-2000), size-1)
-			n := 1 + r.IntN(min(size-off, 3000))
-			switch k := r.IntN(10); {
-			case k < 6:
-				copy(model[off:], randomBytes(r, n))
-				copy(isData[off:], bytes.Repeat([]byte{1}, n))
-				w.write(c, im.ino, fh, uint64(off), model[off:off+n])
-				n = 0
-			case k < 9:
-				w.ok(c.Fallocate(w.ctx, who, im.ino, fh, uint64(off), uint64(n), punchHole))
-			default:
-				off = size - n
-				for _, to := range []int{off, size} {
-					_, err := c.SetAttr(w.ctx, who, im.ino, fh, vfs.SetAttr{Mask: meta.SetSize, Size: uint64(to)})
-					w.ok(err)
-				}
-			}
-			clear(model[off : off+n])
-			clear(isData[off : off+n])
-			w.ok(c.Fsync(w.ctx, who, im.ino, fh, false))
-		}
-		var asked atomic.Int32
-		var near atomic.Int64
-		w.hub.late.Store(new(func(_ ids.Node, method string) error {
-			if off := near.Load(); method == server.MethodExtents && off >= 0 && near.CompareAndSwap(off, -1) {
-				asked.Add(1)
-				change(int(off))
-				change(int(off))
-			}
-			return nil
-		}))
-		for range 60 {
-			off := r.IntN(size)
-			if r.IntN(5) == 0 {
-				off = size - 1 - r.IntN(5000)
-			}
-			got := make([]byte, 1+r.IntN(min(size-off, 20_000)))
-			near.Store(int64(off))
-			_, err := c.Read(w.ctx, who, im.ino, fh, uint64(off), got)
-			near.Store(-1)
-			w.ok(err)
-			if c.Replied(vfs.OpRead, im.ino); !bytes.Equal(got, model[off:off+len(got)]) {
-				t.Fatalf("%d bytes at %d differ", len(got), off)
-			}
-			off = r.IntN(size)
-			for whence, kind := range map[uint32]byte{seekData: 1, seekHole: 0} {
-				want, wantErr := size, error(nil)
-				if i := bytes.IndexByte(wholePages(isData)[off:], kind); i >= 0 {
-					want = off + i
-				} else if whence == seekData {
-					want, wantErr = 0, syscall.ENXIO
-				}
-				if at, err := c.Seek(w.ctx, who, im.ino, fh, uint64(off), whence); at != uint64(want) || err != wantErr {
-					t.Fatalf("seek %d from %d: %d, %v; want %d, %v", whence, off, at, err, want, wantErr)
-				}
-			}
-		}
-		if w.same(c, im.ino, model); asked.Load() < 15 {
-			t.Errorf("only %d pages raced with changes", asked.Load())
-		}
-		w.same(w.client(2), im.ino, model)
+	w, r := newWorld(t), rand.New(rand.NewPCG(ownSeed(t), 0))
+	im := w.newImage("f", 6000, 256, 5)
+	var model []byte
+	for i := range im.extents {
+		model = append(model, im.extent(i)...)
 	}
+	size := len(model)
+	isData := bytes.Repeat([]byte{1}, size)
+	c := w.client(1)
+	c.content.trimAt, c.content.keepUpTo = 64<<10, 1 // only this goroutine's requests may change the model
+	fh := w.open(c, im.ino)
+	change := func(near int) {
+		off := min(max(0, near+r.IntN(8000)-2000), size-1)
+		n := 1 + r.IntN(min(size-off, 3000))
+		switch k := r.IntN(10); {
+		case k < 6:
+			copy(model[off:], randomBytes(r, n))
+			copy(isData[off:], bytes.Repeat([]byte{1}, n))
+			w.write(c, im.ino, fh, uint64(off), model[off:off+n])
+			n = 0
+		case k < 9:
+			w.ok(c.Fallocate(w.ctx, who, im.ino, fh, uint64(off), uint64(n), punchHole))
+		default:
+			off = size - n
+			for _, to := range []int{off, size} {
+				_, err := c.SetAttr(w.ctx, who, im.ino, fh, vfs.SetAttr{Mask: meta.SetSize, Size: uint64(to)})
+				w.ok(err)
+			}
+		}
+		clear(model[off : off+n])
+		clear(isData[off : off+n])
+		w.ok(c.Fsync(w.ctx, who, im.ino, fh, false))
+	}
+	var asked atomic.Int32
+	var near atomic.Int64
+	w.hub.late.Store(new(func(_ ids.Node, method string) error {
+		if off := near.Load(); method == server.MethodExtents && off >= 0 && near.CompareAndSwap(off, -1) {
+			asked.Add(1)
+			change(int(off))
+			change(int(off))
+		}
+		return nil
+	}))
+	for range 60 {
+		off := r.IntN(size)
+		if r.IntN(5) == 0 {
+			off = size - 1 - r.IntN(5000)
+		}
+		got := make([]byte, 1+r.IntN(min(size-off, 20_000)))
+		near.Store(int64(off))
+		_, err := c.Read(w.ctx, who, im.ino, fh, uint64(off), got)
+		near.Store(-1)
+		w.ok(err)
+		if c.Replied(vfs.OpRead, im.ino); !bytes.Equal(got, model[off:off+len(got)]) {
+			t.Fatalf("%d bytes at %d differ", len(got), off)
+		}
+		off = r.IntN(size)
+		for whence, kind := range map[uint32]byte{seekData: 1, seekHole: 0} {
+			want, wantErr := size, error(nil)
+			if i := bytes.IndexByte(wholePages(isData)[off:], kind); i >= 0 {
+				want = off + i
+			} else if whence == seekData {
+				want, wantErr = 0, syscall.ENXIO
+			}
+			if at, err := c.Seek(w.ctx, who, im.ino, fh, uint64(off), whence); at != uint64(want) || err != wantErr {
+				t.Fatalf("seek %d from %d: %d, %v; want %d, %v", whence, off, at, err, want, wantErr)
+			}
+		}
+	}
+	if w.same(c, im.ino, model); asked.Load() < 15 {
+		t.Errorf("only %d pages raced with changes", asked.Load())
+	}
+	w.same(w.client(2), im.ino, model)
 }
 
 // wholePages widens the data in a map of a file to the pages that it touches.

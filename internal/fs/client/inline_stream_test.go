@@ -80,11 +80,11 @@ func TestLeaderFoldsSyncedWrites(t *testing.T) {
 	}
 }
 
-// The writer bounds the inline data itself under a leader that cannot store blocks, or that does not say that it does.
+// The writer bounds the inline data itself under a leader that cannot store blocks.
 func TestWriterFoldsForLaggingLeader(t *testing.T) {
 	var down atomic.Bool
 	for name, leader := range map[string]func(*blocks) server.Blocks{
-		"release 0.4": func(*blocks) server.Blocks { return nil },
+		"no block store": func(*blocks) server.Blocks { return nil },
 		"holder down": func(b *blocks) server.Blocks {
 			down.Store(true)
 			return store{b, func() error {

@@ -74,18 +74,14 @@ func (w *world) loseAndOvertake(c *Client, im image, fh uint64, model []byte) (f
 // Lost changes to a file with many extents give the whole file as its writer saw it, although another node has changed it.
 func TestLostChangesOfLargeFile(t *testing.T) {
 	t.Parallel()
-	for name, tc := range map[string]struct{ read, release04 bool }{
-		"read in part":  {read: true},
-		"only written":  {},
-		"leader of 0.4": {read: true, release04: true},
-	} {
+	for name, read := range map[string]bool{"read in part": true, "only written": false} {
 		t.Run(name, func(t *testing.T) {
 			w := newWorld(t)
 			im := w.newImage("f", maxWhole+3000, 256, 7)
-			c := w.clientAt(&meter{port: port{w.hub, 1}, release04: tc.release04}, 1)
+			c := w.client(1)
 			c.content.trimAt = 64 << 10
 			fh := w.open(c, im.ino)
-			if tc.read { // a mapping could be written without a request
+			if read { // a mapping could be written without a request
 				w.wantExtents(c, im, 5000, 1)
 				w.caughtUp(c, im.ino)
 				c.sweeper.shedExtents(c.inodes.all(), 0)
@@ -101,7 +97,7 @@ func TestLostChangesOfLargeFile(t *testing.T) {
 // After a relocation the writer fetches only the extents that have moved, or all if the leader cannot tell which.
 func TestKeptExtentsFollowRelocation(t *testing.T) {
 	t.Parallel()
-	for _, leader := range []string{"same", "new", "release 0.4"} {
+	for _, leader := range []string{"same", "new"} {
 		t.Run(leader, func(t *testing.T) {
 			t.Parallel()
 			w := newWorld(t)
@@ -113,7 +109,7 @@ func TestKeptExtentsFollowRelocation(t *testing.T) {
 			w.tune = func(c *server.Config) { c.FoldAfter, c.Blocks = 60*time.Millisecond, b }
 			lead()
 
-			m := &meter{port: port{w.hub, 1}, release04: leader == "release 0.4"}
+			m := &meter{port: port{w.hub, 1}}
 			c := w.clientAt(m, 1)
 			fh := w.open(c, im.ino)
 			w.wantExtents(c, im, 0, 1)

@@ -59,7 +59,7 @@ const (
 	handleLost      = 1 << 33
 	handleClosed    = 1 << 34 // but the leader may not know yet
 	handleShares    = 1 << 35
-	handleSandbox   = 40 // the position of its author's sandbox plus 1, which release 74940c2 left 0
+	handleSandbox   = 40 // the position of its author's sandbox plus 1; 0 if the daemon that opened it has not recorded that
 )
 
 // save records the inode's lease for the next process. The caller holds in.mu.
@@ -170,14 +170,13 @@ func (fl *flusher) resumed(s session.State) {
 	fl.cfg.Log.Info("session resumed after daemon restart", "session", uint64(s.ID), "inodes", fl.inodes.size(), "pending_bytes", fl.backlog.bytes.Load())
 }
 
-// redo restores the change in an entry of the previous process. author is nil if that process has attributed it.
-func (bl *backlog) redo(b []byte, author *authors.Author) {
+// redo restores the change in an entry of the previous process, which has attributed it.
+func (bl *backlog) redo(b []byte) {
 	name, e, err := journal.Decode(b)
 	if err != nil {
 		panic(err) // this very program has written it
 	}
 	if name != nil {
-		bl.attributeName(author, name)
 		bl.redoName(name)
 		return
 	}
@@ -189,7 +188,6 @@ func (bl *backlog) redo(b []byte, author *authors.Author) {
 		bl.journal.AddFile(in.ino)
 	}
 	p.Redo(&e)
-	bl.attributeChange(author, e.Ino, true)
 	in.attr = e.Attr
 	in.hold.Redone()
 	in.hold.Filled()
@@ -245,8 +243,8 @@ func (t *Tree) restore(attribution authors.Inheritance) {
 			continue
 		}
 		c := t.newClient(v, slots[i])
-		c.restore(slots, attribution.Complete)
-		for _, u := range attribution.Uses[v] { // last, so that they outlast an unanswered batch
+		c.restore(slots)
+		for _, u := range attribution[v] { // last, so that they outlast an unanswered batch
 			c.backlog.ledger.Add(u)
 		}
 		held := func(s *fusefs.Slot) bool { return s[0].Load() != slotSession && s[0].Load() != slotInode }
@@ -278,7 +276,7 @@ func (c *Client) end() {
 }
 
 // restore adopts the previous process's state for this client, which nothing else uses yet.
-func (c *Client) restore(slots []*fusefs.Slot, attributed bool) {
+func (c *Client) restore(slots []*fusefs.Slot) {
 	id, losing := c.sess.Saved()
 	var sent *fusefs.Slot
 	for _, s := range slots {
@@ -373,16 +371,12 @@ func (c *Client) restore(slots []*fusefs.Slot, attributed bool) {
 			over = append(over, release)
 		}
 	}
-	author := authors.Unknown
-	if attributed {
-		author = nil
-	}
 	for cut, b := range c.backlog.log.Entries() {
 		if sent != nil && cut > sent[flushCut].Load() {
 			c.flusher.adoptUnanswered(sent)
 			sent = nil
 		}
-		c.backlog.redo(b, author)
+		c.backlog.redo(b)
 	}
 	if sent != nil {
 		c.flusher.adoptUnanswered(sent)

@@ -100,7 +100,7 @@ func (fl *flusher) awaitCompaction(ctx context.Context, free uint64, need func()
 // alwaysBlocks is awaitCompaction's blocks for a caller that cannot tell.
 func alwaysBlocks() bool { return true }
 
-// leaderCompacts asks the leader whether compaction is about to free space. One of release 0.4 never says so.
+// leaderCompacts asks the leader whether compaction is about to free space.
 func (fl *flusher) leaderCompacts(ctx context.Context) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, compactionAsk)
 	defer cancel()

@@ -21,8 +21,6 @@ import (
 //   - On a kernel without Features.Resends, every request is read into the inbox and stays there until it is answered.
 //     The kernel accepts the reply from any process that has the connection.
 //   - The guard saves page write-backs there that it had to acknowledge to let a killed process end.
-//
-// Release 0.4 knows neither use, and refuses to take over a Memory whose file is extended.
 
 const (
 	// inboxStart is the inbox's offset in the Memory's file: beyond memorySize, and aligned for every page size.
@@ -259,9 +257,4 @@ func (ib *inbox) unmap() (err error) {
 	}
 	ib.chunks, ib.cells, ib.warm, ib.small, ib.cold = nil, nil, nil, nil, nil
 	return err
-}
-
-// remove takes the inbox out of the Memory's file. No cell may be in use.
-func (ib *inbox) remove() error {
-	return errors.Join(ib.unmap(), unix.Ftruncate(ib.fd, memorySize))
 }

@@ -38,10 +38,6 @@ type Memory struct {
 // included. What has another version is not taken up: its mount ends.
 const memoryFormat = 0x756e756d_0003
 
-// memoryBefore is that of the first release, which knew no changes of names: all that it leaves is
-// read as before.
-const memoryBefore = 0x756e756d_0002
-
 // maxHeirs is how many processes take up the same memory without one that lasts: what is
 // in it may be what they die of.
 const maxHeirs = 10
@@ -72,10 +68,10 @@ const (
 	headOwner  = 6 // a hash of whose mount it is
 	headInit   = 7 // what was said at INIT: its length, then its bytes
 
-	headFailed   = pageSize/8 - 4 // 1: a guard has failed a program's call; earlier releases leave it 0
-	headInbox    = pageSize/8 - 3 // 1: the inbox has all unanswered requests; earlier releases leave it 0
+	headFailed   = pageSize/8 - 4 // 1: a guard has failed a program's call
+	headInbox    = pageSize/8 - 3 // 1: the inbox has all unanswered requests
 	headReplays  = pageSize/8 - 2 // how many threads are in Mount.Replay
-	headPatience = pageSize/8 - 1 // in nanoseconds; earlier releases leave it 0
+	headPatience = pageSize/8 - 1 // in nanoseconds
 )
 
 // Slot is a record of eight words. The first says what it is; 0 is free.
@@ -163,7 +159,7 @@ func (m *Memory) check() error {
 	no := func(class errs.Class, format string, args ...any) error {
 		return errs.E(class, "take over shared memory", "", format, args...)
 	}
-	if f := m.head[headFormat].Load(); f != memoryFormat && f != memoryBefore {
+	if f := m.head[headFormat].Load(); f != memoryFormat {
 		return no(errs.NotSupported, "its format is %x, this version has %x", f, uint64(memoryFormat))
 	}
 	if n := m.head[headLacks].Load(); n != 0 {
@@ -175,7 +171,6 @@ func (m *Memory) check() error {
 	if slots, segments := m.head[headSlots].Load(), m.head[headUsed].Load(); slots > maxSlots || segments > maxSegments {
 		return no(errs.Corrupt, "%d slots, %d segments", slots, segments)
 	}
-	m.head[headFormat].Store(memoryFormat) // no earlier version can go on from here
 	return nil
 }
 

@@ -2,7 +2,6 @@ package fusefs
 
 import (
 	"encoding/binary"
-	"sync"
 
 	"golang.org/x/sys/unix"
 
@@ -58,7 +57,6 @@ func (m *Mount) resume(l leftover, recorded requestRecords) {
 		recorded.attach(&in)
 		return in
 	}
-	var saving sync.WaitGroup
 	for node, cells := range l.saved {
 		var pages []incoming
 		for _, c := range cells {
@@ -66,20 +64,13 @@ func (m *Mount) resume(l leftover, recorded requestRecords) {
 			in.saved = true
 			pages = append(pages, in)
 		}
-		saving.Go(func() {
+		m.workers.Go(func() {
 			defer close(m.writeBacks.saved[node])
 			for _, in := range pages {
 				m.handleApart(in)
 			}
 		})
 	}
-	m.workers.Go(func() {
-		if saving.Wait(); m.inbox == nil {
-			if err := m.memory().inbox.remove(); err != nil {
-				m.log.Warn("cannot free the saved pages: release 0.4 could not take this mount over", "dir", m.cfg.Dir, "err", err)
-			}
-		}
-	})
 	for _, c := range l.unanswered {
 		in := inherited(c)
 		m.trackWriteBack(&in)

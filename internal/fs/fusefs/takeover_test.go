@@ -229,13 +229,12 @@ func TestSuccessorLearnsOfAnInterrupt(t *testing.T) {
 func TestPagesOutliveAServerThatWasInvalidatingThem(t *testing.T) {
 	inBothModes(t, func(t *testing.T, d *doomed) {
 		tree := treeWithFile()
-		var m *Mount
 		t.Run("mapped", func(t *testing.T) { // the mapper must end before the mount does
 			mapper := newMapping(t, d.dir+"/f")
 			mapper.do("fill stored")
 			_, _ = os.Lstat(d.dir + "/invalidate")
 			d.awaitLine()
-			m = d.replace(successorTree{tree})
+			d.replace(successorTree{tree})
 			if got := mapper.do("load"); got != "stored" {
 				t.Errorf("the mapping shows %q", got)
 			}
@@ -245,12 +244,6 @@ func TestPagesOutliveAServerThatWasInvalidatingThem(t *testing.T) {
 		}
 		if got := bytes.Count(fileOf(tree), []byte("stored")); got != keptPages {
 			t.Errorf("%d of %d pages arrived", got, keptPages)
-		}
-		var st unix.Stat_t
-		for end := time.Now().Add(soon); m.inbox == nil && st.Size != memorySize; time.Sleep(time.Millisecond) {
-			if must(t, unix.Fstat(m.memory().fd, &st)); time.Now().After(end) {
-				t.Fatalf("the memory has %d bytes, so release 0.4 could not take it over", st.Size)
-			}
 		}
 	})
 }

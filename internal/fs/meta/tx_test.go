@@ -131,7 +131,7 @@ func TestTxDryRunSkipsExtents(t *testing.T) {
 	}
 }
 
-// Entries of release 0.3 prepare one transaction at a time, and leave a key for each volume that TxSettle removes.
+// Entries of rule version 2 prepare one transaction at a time, and leave a key for each volume that TxSettle removes.
 func TestTxOfOlderRules(t *testing.T) {
 	r := newReplica(t)
 	defer r.close()

@@ -169,7 +169,7 @@ func (r *upkeepRig) run(ops ...meta.Op) {
 	}
 }
 
-// old writes files of one extent by the rules of release 0.3, which has no index.
+// old writes files of one extent by rule version 2, which has no index.
 func (r *upkeepRig) old(files int, extent func() meta.Extent) {
 	var ops []meta.Op
 	for i := range files {

@@ -36,7 +36,7 @@ func DrainRequested(path string) bool {
 }
 
 // RestartFile returns the file with which a supervisor other than systemd promises the holder of a pid file that
-// another daemon follows its SignalHandOver at once. Release 0.4 ignores the file, and hands over all the same.
+// another daemon follows its SignalHandOver at once.
 func RestartFile(path string) string { return path + ".restart" }
 
 // RestartPromised reports whether the RestartFile of the pid file exists.

@@ -112,11 +112,4 @@ func TestManyItemsKeepTheirSockets(t *testing.T) {
 func TestKeeperGivesUp(t *testing.T) {
 	addr := passListener(t, controlSocket(t), time.Millisecond)
 	testenv.Await(t, "the keeper has waited long enough", func() bool { return refused(addr) })
-
-	control := controlSocket(t)
-	if addr = passListener(t, control, time.Hour); refused(addr) {
-		t.Fatal("the keeper has not waited")
-	}
-	defer must(net.Listen("unix", control)).Close()
-	testenv.Await(t, "the keeper yields to a daemon that does not ask for the sockets", func() bool { return refused(addr) })
 }

@@ -16,25 +16,13 @@ import (
 )
 
 const (
-	// keeperEnv makes a program a keeper. Its value has the number of descriptors, the nanoseconds to wait, and the
-	// identity of the control socket.
+	// keeperEnv makes a program a keeper. Its value has the number of descriptors and the nanoseconds to wait.
 	keeperEnv = "UNUM_SOCKET_KEEPER"
 	// keeperName is the keeper's first argument. The second is the path of the control socket.
 	keeperName = "unum-keeper"
 	// keeperListener is the descriptor on which the keeper accepts the next daemon. Those that it keeps follow.
 	keeperListener = 3
-	// keeperPoll is how often the keeper looks for a daemon that has started without asking it.
-	keeperPoll = 50 * time.Millisecond
 )
-
-// identify returns what tells a file from a later one at the same path, or "-" if there is none.
-func identify(path string) string {
-	var st unix.Stat_t
-	if unix.Lstat(path, &st) != nil {
-		return "-"
-	}
-	return fmt.Sprintf("%d.%d", st.Ino, st.Mtim.Nano())
-}
 
 // startKeeper returns when the keeper has the files. Its socket listens before it starts, so the next daemon cannot miss it.
 func startKeeper(control string, keep time.Duration, files []*os.File) error {
@@ -61,7 +49,7 @@ func startKeeper(control string, keep time.Duration, files []*os.File) error {
 		return os.NewSyscallError("listen", err)
 	}
 	keeper, err := syscall.ForkExec("/proc/self/exe", []string{keeperName, control}, &syscall.ProcAttr{Dir: "/", Files: fds,
-		Env: []string{fmt.Sprintf("%s=%d %d %s", keeperEnv, len(files), keep, identify(control))}, Sys: &syscall.SysProcAttr{Setsid: true}})
+		Env: []string{fmt.Sprintf("%s=%d %d", keeperEnv, len(files), keep)}, Sys: &syscall.SysProcAttr{Setsid: true}})
 	if err == nil {
 		go syscall.Wait4(keeper, nil, 0, nil) // in case this process outlives the keeper
 	}
@@ -77,25 +65,22 @@ func KeeperMain() {
 	}
 	var count int
 	var keep time.Duration
-	var identity string
-	if _, err := fmt.Sscan(v, &count, &keep, &identity); err != nil || len(os.Args) != 2 {
+	if _, err := fmt.Sscan(v, &count, &keep); err != nil {
 		os.Exit(2)
 	}
 	signal.Ignore(syscall.SIGHUP) // a terminal's hang-up is meant for the daemon
-	if keepFiles(count, keep, os.Args[1], identity) != nil {
+	if keepFiles(count, keep) != nil {
 		os.Exit(1)
 	}
 	os.Exit(0)
 }
 
-// keepFiles serves one successor. It gives up early if a daemon of release 0.4 has started, which needs the ports.
-func keepFiles(count int, keep time.Duration, control, identity string) error {
-	for began := clock.Now(); clock.Now().Sub(began) < keep; {
-		if n, _ := unix.Poll([]unix.PollFd{{Fd: keeperListener, Events: unix.POLLIN}}, int(keeperPoll.Milliseconds())); n > 0 {
+// keepFiles serves one successor.
+func keepFiles(count int, keep time.Duration) error {
+	for end := clock.Now().Add(keep); clock.Now() < end; {
+		wait := max(end.Sub(clock.Now()), time.Millisecond)
+		if n, _ := unix.Poll([]unix.PollFd{{Fd: keeperListener, Events: unix.POLLIN}}, int(wait.Milliseconds())); n > 0 {
 			return sendFiles(count)
-		}
-		if now := identify(control); now != identity && now != "-" {
-			break
 		}
 	}
 	return errors.New("no daemon has taken the sockets")

@@ -35,7 +35,7 @@ const (
 func keeperPath(control string) string { return control + ".keeper" }
 
 // PassOn gives the open listeners and the added items to a keeper, and returns when that runs. control is the path of the
-// daemon's control socket. The keeper waits for keep, or until a daemon that knows no keeper replaces that socket.
+// daemon's control socket. The keeper waits for at most keep.
 func (s *Store) PassOn(control string, keep time.Duration) error {
 	items := s.collectOutgoing()
 	if len(items) == 0 {

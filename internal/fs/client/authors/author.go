@@ -46,8 +46,11 @@ type Author struct {
 	slot  *fusefs.Slot // while it is held
 }
 
-// The authors that are never jobs.
-var Outside, Unknown = &Author{serial: 1}, &Author{serial: 2}
+// Outside stands for the programs that are no jobs, and for the daemon.
+var Outside = &Author{serial: 1}
+
+// reservedSerials is the highest serial number that no job gets. Release 0.5 gives 2 a meaning when it takes the mount over.
+const reservedSerials = 2
 
 // Orderer writes the logs of groups and ports. It acknowledges only durable changes, so their refusal harms no job or
 // shell that has not opened such a log itself.
@@ -57,7 +60,7 @@ var Orderer = &Author{serial: math.MaxUint64}
 const OrdererThread = math.MaxInt32
 
 // permanent reports whether every daemon has the author, which then needs no slot.
-func (a *Author) permanent() bool { return a == Outside || a == Unknown || a == Orderer }
+func (a *Author) permanent() bool { return a == Outside || a == Orderer }
 
 func (a *Author) is(flags uint32) bool { return a.flags.Load()&flags != 0 }
 

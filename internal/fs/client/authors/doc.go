@@ -3,8 +3,8 @@
 // # Terms
 //
 // An author is the processes of one sandbox (procinfo.Sandbox) until its job ends. Outside stands for all other
-// programs and the daemon, and Unknown for the changes that an earlier release has left. A refused author can change
-// nothing any more. A harmed one may have made or seen changes that are lost.
+// programs and the daemon. A refused author can change nothing any more. A harmed one may have made or seen changes
+// that are lost.
 //
 // # Invariants
 //

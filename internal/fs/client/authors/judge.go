@@ -86,9 +86,6 @@ func Judge(f *Facts) (Verdict, error) {
 			c.refuseAuthor(u.Author, "a job was replaced, and one of its steps may have ended while the daemon restarted")
 		}
 	}
-	if len(c.by[Unknown]) > 0 && (f.Fences.Index != 0 || len(c.Authors)+len(c.Harmed) > 0) {
-		return Verdict{}, errors.New("a job was replaced or lost a file, and the previous release has left changes that may be that job's")
-	}
 	for ino, uses := range c.of { // a successor must not meet the locks of a job that is still dying
 		if has(uses, Locker) && !slices.ContainsFunc(uses, func(u Use) bool { return c.Authors[u.Author] == "" }) {
 			c.Inodes[ino] = true

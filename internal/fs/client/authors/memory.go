@@ -13,7 +13,7 @@ import (
 
 // The kinds of slots, counted from the one given to NewRegistry.
 const (
-	slotRegistry = iota // its presence says that the other slots are complete
+	slotRegistry = iota
 	slotAuthor
 	slotUse
 
@@ -159,18 +159,14 @@ func (r *Registry) freeUse(u Use, s *fusefs.Slot) {
 }
 
 // Inheritance is the attribution that the previous daemon has left.
-type Inheritance struct {
-	// Complete is false if that daemon kept none, like release 74940c2. Its changes are then Unknown's.
-	Complete bool
-	Uses     map[ids.Volume][]Use
-}
+type Inheritance map[ids.Volume][]Use
 
 // Restore adopts the previous daemon's authors, before the first use. That daemon last lost changes at the given
 // instant, or never if it is 0. The function adopt must add the uses to the ledgers.
 func (r *Registry) Restore(lost clock.Instant, adopt func(Inheritance)) {
 	var own *fusefs.Slot
 	var uses []*fusefs.Slot
-	bySerial := map[uint64]*Author{Outside.serial: Outside, Unknown.serial: Unknown, Orderer.serial: Orderer}
+	bySerial := map[uint64]*Author{Outside.serial: Outside, Orderer.serial: Orderer}
 	for s := range r.memory.Slots() {
 		switch s[0].Load() {
 		case r.kind + slotRegistry:
@@ -189,10 +185,10 @@ func (r *Registry) Restore(lost clock.Instant, adopt func(Inheritance)) {
 		}
 	}
 	r.forgotten = lost
-	left := Inheritance{Complete: own != nil, Uses: map[ids.Volume][]Use{}}
+	left := Inheritance{}
 	for _, s := range uses {
 		v := ids.Volume(s[useVolume].Load())
-		left.Uses[v] = append(left.Uses[v], Use{bySerial[s[useAuthor].Load()], ids.Inode(s[useInode].Load()), Role(s[useRole].Load()) | Inherited})
+		left[v] = append(left[v], Use{bySerial[s[useAuthor].Load()], ids.Inode(s[useInode].Load()), Role(s[useRole].Load()) | Inherited})
 	}
 	adopt(left)
 	r.mu.Lock()

@@ -17,20 +17,16 @@ func TestAttributionOutlivesTheDaemon(t *testing.T) {
 	defer m.Close()
 	var r *Registry
 	var l *Ledger
-	restart := func(lost clock.Instant) (complete bool) {
+	restart := func(lost clock.Instant) {
 		r = NewRegistry(m, fusefs.SlotOthers)
 		l = r.NewLedger(3)
 		r.Restore(lost, func(left Inheritance) {
-			complete = left.Complete
-			for _, u := range left.Uses[3] {
+			for _, u := range left[3] {
 				l.Add(u)
 			}
 		})
-		return complete
 	}
-	if restart(0) {
-		t.Error("memory without attribution counts as complete")
-	}
+	restart(0)
 	const spared, hurt, reused, later = 1<<22 + 1, 1<<22 + 2, 1<<22 + 3, 1<<22 + 4
 	r.Locks(r.In(spared), 3)
 	r.Harm(r.In(hurt))
@@ -40,9 +36,7 @@ func TestAttributionOutlivesTheDaemon(t *testing.T) {
 	step.Sandbox = 0
 
 	for range 2 {
-		if !restart(100) {
-			t.Fatal("the attribution is incomplete")
-		}
+		restart(100)
 		uses := l.Uses()
 		if len(uses) != 1 || uses[0].Ino != 9 || uses[0].Role != Changer|Inherited || !reflect.DeepEqual(uses[0].Author.Job(), &step) {
 			t.Fatalf("uses %+v", uses)

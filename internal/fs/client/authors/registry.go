@@ -50,7 +50,7 @@ type Registry struct {
 
 // NewRegistry returns a registry that uses the kinds of slots from the given one on.
 func NewRegistry(m *fusefs.Memory, kind uint64) *Registry {
-	return &Registry{SandboxOf: procinfo.Sandbox, HasSockets: procinfo.SocketsBelow, memory: m, kind: kind, slot: new(fusefs.Slot), serial: Unknown.serial,
+	return &Registry{SandboxOf: procinfo.Sandbox, HasSockets: procinfo.SocketsBelow, memory: m, kind: kind, slot: new(fusefs.Slot), serial: reservedSerials,
 		sandboxes: map[int]*Author{}, threads: map[uint32]*Author{}}
 }
 
@@ -242,9 +242,6 @@ func (r *Registry) Refuse(a *Author) {
 
 // Harm records that an author may have made or seen changes that are lost.
 func (r *Registry) Harm(a *Author) {
-	if a == Unknown {
-		r.Doubt(clock.Now())
-	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	a.mark(harmed)

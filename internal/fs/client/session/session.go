@@ -334,8 +334,7 @@ func (s *Session) Expires() clock.Instant { return clock.Instant(s.expires.Load(
 // Alive reports whether that time has not come.
 func (s *Session) Alive() bool { return clock.Now() < s.Expires() }
 
-// PackingLags reports whether the leader does not keep up with inline data. It may be unable to store blocks, or be of
-// release 0.4, which leaves busy files to their writers.
+// PackingLags reports whether the leader does not keep up with inline data, as when it cannot store blocks.
 func (s *Session) PackingLags() bool { return s.packingLags.Load() }
 
 // Relocations returns a counter that grows when compaction has moved content of the volume.
