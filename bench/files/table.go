@@ -12,7 +12,7 @@ type column struct{ side, title string }
 // columns are the sides of the table. Unum has three nodes, except for "single".
 var columns = []column{
 	{"ext4", "ext4"}, {"floor", "Floor"}, {"moosefs", "MooseFS"}, {"gluster", "GlusterFS"},
-	{"release", "Release 0.4"}, {"unum", "`/unum`"}, {"single", "One node"},
+	{"release", "Release 0.5"}, {"unum", "`/unum`"}, {"single", "One node"},
 }
 
 // goal is the least speed of a side relative to the fastest of its baselines, or else the most that it may measure.

@@ -13,7 +13,7 @@ import (
 )
 
 const usage = `usage: scale KIND DIR N, where DIR is the data directory of a stopped cluster of one node
-  released DIR GB   adds GB gigabytes of sparse segments, as release 0.3 stored them
+  released DIR GB   adds GB gigabytes of sparse segments that the index of the store lacks
   indexed DIR GB    adds GB gigabytes to the index of the store, without their segments
   files DIR N       adds N files below "tree" in the root volume`
 

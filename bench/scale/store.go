@@ -12,7 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/member/datadir"
 )
 
-// The layout is that of release 0.3; see "Segments" in docs/internals/formats.md.
+// The layout is that of a store from before the index; see "Segments" in docs/internals/formats.md.
 const (
 	headerSize   = 4096                            // bytes before a segment's first record
 	blockSize    = 1 << 20                         // bytes of each block

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The conversion of a store of GB gigabytes, 500 by default, from the format of release 0.3: building its index, and the
+# The conversion of a store of GB gigabytes, 500 by default, that has no index yet: building its index, and the
 # first inventory, which a restart interrupts half-way. The blocks are holes, and no file refers to them.
 
 gb=${GB:-500}
@@ -11,11 +11,11 @@ reached() { sleep 2 && [ "$(claimed)" -ge "$1" ]; }
 
 up --nodes 1 --disk-size "$((2 + gb / 1000))G"
 on n1 'head -c 2M /dev/urandom > /unum/file && sync /unum/file'
-on n1 'rm /var/lib/unum/blocks/unaltered' # as in a store of that release
+on n1 'rm /var/lib/unum/blocks/unaltered' # as in a store from before the index
 fill released "$gb"
 await $((60 + gb / 10)) loaded
 built=$(cpu)
-row "$gb GB of release 0.3: CPU and memory to build the index" "$built ms; $(metric n1 process_resident_memory_bytes 9.537e-7) MiB"
+row "$gb GB without an index: CPU and memory to build the index" "$built ms; $(metric n1 process_resident_memory_bytes 9.537e-7) MiB"
 
 began=$SECONDS
 await $((600 + gb)) reached $((blocks / 2))
