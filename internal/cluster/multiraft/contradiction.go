@@ -22,7 +22,7 @@ import (
 
 // logContradicted is the kind of the log key that holds the ID of the leader that has contradicted the replica. The
 // key is stored because the evidence does not last: once that leader has truncated its log, its snapshot may look like
-// any that a lagging replica gets. Release 0.4 ignores the key.
+// any that a lagging replica gets.
 const logContradicted byte = 'C'
 
 // isContradicted is why a contradicted replica refuses a snapshot.

@@ -96,7 +96,7 @@ func TestSnapshotOfAnotherHistoryIsRefused(t *testing.T) {
 	}
 }
 
-// Release 0.4 truncates a log without updating the stored terms.
+// A stored log may have been truncated without an update of its terms.
 func TestOutdatedTermsAreIgnored(t *testing.T) {
 	v := slices.Concat(encodeTrunc(9, 3), encodeTrunc(1, 1), encodeTrunc(5, 3))
 	if h := decodePast(v, 9, 3); h.at(4) != 1 || h.at(5) != 3 {

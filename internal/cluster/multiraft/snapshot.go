@@ -55,7 +55,7 @@ type snapBegin struct {
 	Msg   []byte    `cbor:"2,keyasint"`           // raft's MsgSnap
 	Bare  bool      `cbor:"3,keyasint,omitempty"` // for a witness: no chunk follows
 
-	Terms []voters.Run `cbor:"4,keyasint,omitempty"` // a termHistory that ends with the snapshot; release 0.4 sends none
+	Terms []voters.Run `cbor:"4,keyasint,omitempty"` // a termHistory that ends with the snapshot
 }
 
 type snapChunk struct {

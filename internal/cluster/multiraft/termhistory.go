@@ -13,8 +13,8 @@ import (
 // A snapshot names only its last entry, so one of another history looks like any that a lagging replica gets. A log
 // therefore remembers where the terms of its truncated entries began, and a snapshot carries that list.
 
-// logTerms is the kind of the log key that holds the truncation point, followed by groupLog.past. Release 0.4 ignores the
-// key, and leaves it outdated when it truncates the log. The point shows that.
+// logTerms is the kind of the log key that holds the truncation point, followed by groupLog.past. The key is outdated in a
+// log that a release without it has truncated since. The point shows that.
 const logTerms byte = 'R'
 
 // maxPastTerms is how many terms a log remembers of its truncated entries. Each is an election.

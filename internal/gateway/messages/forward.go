@@ -83,9 +83,7 @@ func (s *Service) stream(ctx context.Context, to ids.Node) (net.Conn, error) {
 
 func (s *Service) forward(ctx context.Context, to ids.Node, env envelope, req *api.ChannelRequest) (*api.ChannelResponse, error) {
 	conn, err := s.stream(ctx, to)
-	if errs.Has(err, errs.NotSupported) {
-		return nil, errs.E(errs.NotSupported, "", "", "%v leads the file's volume, and does not serve groups and ports", to).WithRemedy("upgrade that node")
-	} else if err != nil {
+	if err != nil {
 		return nil, errs.E(errs.NotLeader, "", "", "reach %v, which orders the messages: %v", to, err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, forwardLimit)

@@ -101,7 +101,7 @@ func (c *pageCache) decode(number int, value []byte) lockTable {
 }
 
 // A lockStore keeps a share's lock table in extended attributes of its root, which users can neither read nor change.
-// The first locks have an attribute each, which nodes of release 0.3 read too. The others share pages.
+// The first locks have an attribute each. The others share pages.
 type lockStore struct {
 	records sharefs.Records
 	*shareLocks

@@ -68,7 +68,7 @@ func (vp *volumePlanner) round(ctx context.Context) (leader.Pace, error) {
 	if all = all || !slices.Equal(candidates, vp.candidates); !all && len(changed) == 0 {
 		return pace, nil
 	}
-	if info, err := cfg.State.View().Info(); err != nil || info.Rules < state.PlacementRules {
+	if _, err := cfg.State.View().Info(); err != nil {
 		if errs.Has(err, errs.NotFound) { // the cluster is being created
 			err = nil
 		}

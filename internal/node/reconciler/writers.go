@@ -29,8 +29,7 @@ const (
 	forgetEvery = time.Minute
 )
 
-// methodOffer asks a volume's main writer whether it can lead: leadOffer -> leadAcceptance. A node of release 0.4 lacks
-// it, so the leader never moves to a node whose spreading would undo that.
+// methodOffer asks a volume's main writer whether it can lead: leadOffer -> leadAcceptance.
 const methodOffer = "node.offer-lead"
 
 type leadOffer struct {

@@ -388,9 +388,6 @@ func (sv *Service) Delete(ctx context.Context, req *api.DeleteVolumeRequest) (*a
 		}
 		return fail(err)
 	}
-	if err = sv.Update(ctx, v.ID, func(s *catalog.VolumeSettings) { *s = catalog.VolumeSettings{ID: v.ID, Require: s.Require} }); err != nil { // below state.VolumeRules they would stay
-		return unfinished(err)
-	}
 	if err = sv.cfg.Files.Unmount(ctx, v.ID, v.Mount, v.Dir, v.Entry); err == nil {
 		_, err = sv.cfg.Callers.Do(ctx, state.Command{DropVolume: v.ID})
 	}

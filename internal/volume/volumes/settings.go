@@ -2,12 +2,10 @@ package volumes
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/control/api"
@@ -42,7 +40,7 @@ func (sv *Service) Update(ctx context.Context, id ids.Volume, change func(*catal
 				return err
 			}
 			if s.Require != "" && s.Require != catalog.SettingsOf(v).Require {
-				if err := checkRequirement(view, v.Name, s.Require); err != nil {
+				if err := (datapolicy.Rules{View: view}).CheckStorage(v.Name, s.Require); err != nil {
 					return err
 				}
 			}
@@ -98,9 +96,6 @@ func (sv *Service) Set(ctx context.Context, req *api.SetVolumeRequest) (*api.Set
 	if err == nil && req.Ec != nil {
 		layout, err = sv.checkLayout(ctx, v, req)
 	}
-	if was := sv.cfg.Catalog.Settings(v.ID); err == nil && req.GetCompress() && !was.Compressed && was.EC.Valid() && (req.Ec == nil || layout.Valid()) {
-		err = sv.cfg.Catalog.Version().Require(clusterversion.ShardCompressor) // until then, full copies would join the stripes
-	}
 	if err != nil {
 		return fail(err)
 	}
@@ -136,11 +131,4 @@ func (sv *Service) Set(ctx context.Context, req *api.SetVolumeRequest) (*api.Set
 		v = sv.cfg.Catalog.RootVolume()
 	}
 	return &api.SetVolumeResponse{Volume: sv.Describe(ctx, v)}, nil
-}
-
-func checkRequirement(view state.View, volume, required string) error {
-	if current, err := view.ExtendedQueueRules(); err != nil || !current { // an older node would not enforce it
-		return cmp.Or(err, error(errs.E(errs.NotSupported, "", "", "a requirement needs this release on all server nodes")))
-	}
-	return datapolicy.Rules{View: view}.CheckStorage(volume, required)
 }
