@@ -15,7 +15,7 @@ import (
 type kernelSuite struct {
 	dir   string
 	tier  testenv.Tier
-	cpus  int      // of the guest
+	cpus  int      // of the guest; with more than one, an emulated guest's clock is too fast for a cluster
 	names []string // nil: all of the tier
 }
 
@@ -30,9 +30,10 @@ var kernelSuites = []kernelSuite{
 	{"test/jobs", testenv.Full, 1, []string{"TestSpreadOnTwoNodes"}},
 
 	// The limits on memory, CPUs, processes and devices. A guest has only cgroup v2, as users do, whatever the host has.
-	{"test/queue", testenv.Full, 2, []string{"TestJobsKeepToTheirCPUs"}},
 	{"test/queue", testenv.Full, 1, []string{"TestGPUs", "TestSlurmScriptOutlivesMemoryKill"}},
-	{"internal/job/driver/process", testenv.Full, 2, nil},
+	{"internal/job/driver/process", testenv.Full, 1, []string{"TestMemoryLimit", "TestWithinTheMemoryLimit", "TestSparedTaskOutlivesAKill",
+		"TestCPULimit", "TestProcessLimit", "TestDeniedDevices", "TestSuspend", "TestNextJobOfAShimInheritsNothing"}},
+	{"internal/job/driver/process", testenv.Full, 2, []string{"TestBoundTasksHaveProcessorsOfTheirOwn", "TestBoundTasksCannotWidenTheirAffinity"}},
 	{"internal/job/driver/runc", testenv.Full, 1, []string{"TestLimits", "TestMemoryLimitKillsOneProcess", "TestContainerSeesItsCgroup",
 		"TestConfinement", "TestDirectoryOfDevices", "TestLeaseFreezesContainer"}},
 	{"internal/sys/cgroup", testenv.Full, 1, nil},
