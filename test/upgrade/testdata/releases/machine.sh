@@ -20,3 +20,10 @@ describe() {
 	find "$@" -printf '%p %y %m' -type f -printf ' %n %s %T@' , -printf ' %l\n' | LC_ALL=C sort
 	find "$@" -type f -exec sha256sum {} + | LC_ALL=C sort
 }
+
+# describe_storage: describes the files that a sample's storage.txt lists. The first release had no snapshots.
+describe_storage() {
+	local snapshot=/unum/cold/.snapshot/kept
+	[ -d $snapshot ] || snapshot=
+	describe /unum/cold ${snapshot:+"$snapshot"} /unum/site
+}
