@@ -13,6 +13,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"testing"
 	"time"
@@ -102,9 +103,10 @@ func (c *Cluster) Command(ctx context.Context, args ...string) *exec.Cmd {
 	if len(args) < 2 || args[0] != "lab" || c.Bin != BuiltBinary(c.T) {
 		return cmd
 	}
-	// Tests make thousands of calls of exec and status. Outside a node bin/unum unpacks its core for
-	// each, which costs four times as much as the call itself. The lab runs UNUM_EXE in the node.
-	if program := c.programFor(args[1], args[2:]); program != c.Bin || args[1] == "exec" || args[1] == "status" {
+	// Outside a node bin/unum unpacks its core for each call, which costs more than the call itself.
+	// Only subcommands that start nodes need that. The lab runs UNUM_EXE in the node.
+	startsNodes := slices.Contains([]string{"up", "add", "start", "restart"}, args[1])
+	if program := c.programFor(args[1], args[2:]); program != c.Bin || !startsNodes {
 		cmd.Path = filepath.Join(c.Bin, "../../cmd/unum/core/unum-core")
 		cmd.Env = append(cmd.Env, "UNUM_EXE="+program)
 	}
@@ -142,7 +144,7 @@ var unumWord = regexp.MustCompile(`\bUNUM\b`)
 
 // Sh runs a shell command in a node. After a failure, the output includes the standard error.
 func (c *Cluster) Sh(node, script string) (out string, code int) {
-	o, e, code := c.Unum(HangLimit, "lab", "exec", "--name", c.Name, node, "--", "sh", "-c", unumWord.ReplaceAllLiteralString(script, c.BinOn(node)))
+	o, e, code := c.runScript(HangLimit, node, unumWord.ReplaceAllLiteralString(script, c.BinOn(node)))
 	if code != 0 {
 		o += e
 	}

@@ -29,7 +29,7 @@ func (r Result) String() string { return fmt.Sprintf("code %d, %q, %q", r.Code, 
 
 // Run runs a command in a node and keeps its two outputs apart.
 func (c *Cluster) Run(node, script string) Result {
-	out, errOut, code := c.Unum(60*time.Second, "lab", "exec", "--name", c.Name, node, "--", "sh", "-c", strings.ReplaceAll(script, "UNUM", c.BinOn(node)))
+	out, errOut, code := c.runScript(60*time.Second, node, strings.ReplaceAll(script, "UNUM", c.BinOn(node)))
 	return Result{out, errOut, code}
 }
 
