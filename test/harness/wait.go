@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/slowdown"
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // AwaitOutput repeats a script until its output contains want.
@@ -53,6 +54,17 @@ func Until(t *testing.T, what string, limit time.Duration, ok func() bool) {
 	t.Helper()
 	if !Holds(limit, ok) {
 		t.Fatalf("not within %v: %s", slowdown.Timeout(limit), what)
+	}
+}
+
+// TooSlow reports that something has missed a limit that holds only on an idle machine. It fails the test in the torture
+// tier, which runs one test at a time. The other tiers only log it, because other clusters compete for the processors.
+func TooSlow(t *testing.T, format string, args ...any) {
+	t.Helper()
+	if testenv.Runs(testenv.Torture) {
+		t.Errorf(format, args...)
+	} else {
+		t.Logf("too slow for an idle machine: "+format, args...)
 	}
 }
 

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -24,29 +23,17 @@ import (
 // are their own. The node that made the cluster is first: it leads, and knows the others
 // only by a log that it has yet to read.
 // On a busy machine the restart outlasts their lease, and they wait for the node.
-func TestCommandsOutliveTheDaemon(t *testing.T) { // alone: /unum/@ waits only briefly for a node
+func TestCommandsOutliveTheDaemon(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Jobs)
+	t.Parallel()
 	c := harness.Up(t, 3)
 	for _, node := range []string{"n1", "n2"} {
-		for try := 1; ; try++ {
-			late, away := outlive(t, c, node)
-			t.Logf("%s was healthy %v after its daemon was killed", node, away)
-			if t.Failed() {
-				return
-			}
-			if len(late) == 0 {
-				break
-			}
-			if try == 3 {
-				t.Fatalf("%s was healthy after %v:\n%s", node, away, strings.Join(late, "\n"))
-			}
-		}
+		c.Step(node, func(c *harness.Cluster) { outlive(c, node) })
 	}
 }
 
-// outlive returns what a slow restart has kept it from checking, and how long after its daemon's death the node was healthy.
-func outlive(t *testing.T, c *harness.Cluster, node string) (late []string, away time.Duration) {
-	t.Helper()
+func outlive(c *harness.Cluster, node string) {
+	t := c.T
 	other := map[string]string{"n1": "n2", "n2": "n1"}[node]
 	dir := t.TempDir()
 	in := harness.Seq(1, 300_000) // more than fits on the way: the last of it is read after the restart
@@ -91,7 +78,7 @@ func outlive(t *testing.T, c *harness.Cluster, node string) (late []string, away
 			}
 		}
 	}()
-	harness.Until(t, "all commands run", time.Minute, func() bool { return count("begun") == each*len(kinds) })
+	harness.Until(t, "all commands run", harness.HangLimit, func() bool { return count("begun") == each*len(kinds) })
 	exists := func(name string) bool {
 		_, err := os.Stat(filepath.Join(dir, name))
 		return err == nil
@@ -100,18 +87,11 @@ func outlive(t *testing.T, c *harness.Cluster, node string) (late []string, away
 		c.Must(node, `exec 3</unum/@/nodes/n1/load 4</unum/@/nodes/n1/fs/etc/passwd
 			cd /unum/@/nodes; touch `+dir+`/holds
 			until [ -e `+dir+`/back ]; do sleep 0.05; done
-			{ cat <&3; cat <&4; ls; head -c 5 n1/fs/etc/passwd; } >`+dir+`/held 2>&1`)
+			first() { head -c 5 n1/fs/etc/passwd; }
+			{ cat <&3; cat <&4; ls; first 2>`+dir+`/late || until first 2>/dev/null; do sleep 0.05; done; } >`+dir+`/held 2>&1`)
 	})
-	harness.Until(t, "somebody is in /unum/@", time.Minute, func() bool { return exists("holds") })
-	_, said, code := c.Unum(time.Minute, "lab", "restart", "--name", c.Name, node)
-	for line := range strings.Lines(said) {
-		if after, ok := strings.CutSuffix(line, "  "+node+" is healthy\n"); ok {
-			away, _ = time.ParseDuration(strings.TrimSpace(after))
-		}
-	}
-	if code != 0 || away == 0 {
-		t.Fatalf("restart of the daemon of %s: code %d\n%s", node, code, said)
-	}
+	harness.Until(t, "somebody is in /unum/@", harness.HangLimit, func() bool { return exists("holds") })
+	c.Lab("restart", node)
 	if err := os.WriteFile(filepath.Join(dir, "back"), nil, 0o644); err != nil {
 		t.Fatal(err)
 	}
@@ -125,10 +105,14 @@ func outlive(t *testing.T, c *harness.Cluster, node string) (late []string, away
 	}
 	wg.Wait()
 	// What was open in /unum/@ is stale, and says so; all else there goes on.
-	if got, err := os.ReadFile(filepath.Join(dir, "held")); strings.HasSuffix(string(got), ": Host is down\n") {
-		late = append(late, "who was in /unum/@ was told that a node does not answer") // it had no time to
-	} else if err != nil || string(got) != "cat: -: Stale file handle\ncat: -: Stale file handle\nn1\nn2\nn3\nroot:" {
+	if got, err := os.ReadFile(filepath.Join(dir, "held")); err != nil || string(got) != "cat: -: Stale file handle\ncat: -: Stale file handle\nn1\nn2\nn3\nroot:" {
 		t.Errorf("who was in /unum/@ finds %q, %v", got, err)
+	}
+	// /unum/@ waits only briefly for another node.
+	if got, err := os.ReadFile(filepath.Join(dir, "late")); bytes.HasSuffix(got, []byte(": Host is down\n")) {
+		harness.TooSlow(t, "the first read of a node's file after the restart: %s", got)
+	} else if err != nil || len(got) > 0 {
+		t.Errorf("the first read of a node's file after the restart: %q, %v", got, err)
 	}
 	waiting := regexp.MustCompile(`(?m)^unum: \w+: waiting for .*\n`)
 	for k, kind := range kinds {
@@ -147,5 +131,4 @@ func outlive(t *testing.T, c *harness.Cluster, node string) (late []string, away
 			}
 		}
 	}
-	return late, away
 }

@@ -114,6 +114,22 @@ func linearIn(c *harness.Cluster, volume uint32, r *recRecorder, node string, fl
 	return r.start(c, node, "linear", append(flags, "-at", "/unum", "-root", "linear", "-volume", fmt.Sprint(volume), "-from", fmt.Sprint(r.from), "-mark", "mark-"+c.Name+"-"+node)...)
 }
 
+// awaitFileOps waits until that many operations on files have ended, so that a slow machine checks as many as a fast one.
+func (s *recStorm) awaitFileOps(ops int) {
+	s.t.Helper()
+	seen, ended := 0, 0
+	harness.Until(s.t, fmt.Sprint(ops, " operations have ended"), testenv.Pick(harness.HangLimit, harness.HangLimit, time.Hour), func() bool {
+		s.rec.mu.Lock()
+		defer s.rec.mu.Unlock()
+		for ; seen < len(s.rec.linOps); seen++ {
+			if s.rec.linOps[seen].ended() {
+				ended++
+			}
+		}
+		return ended >= ops
+	})
+}
+
 // files ends the load on files, reads what is left on all nodes, and returns what
 // was seen.
 func (s *recStorm) files() *linHistory {
@@ -283,19 +299,14 @@ func TestLinearizableOnTwoNodes(t *testing.T) {
 	c := harness.Up(t, 2)
 	for _, load := range []struct {
 		name  string
-		ops   int // a count instead of a duration, so that a slow machine checks as much
+		ops   int
 		flags []string
 	}{{"files", 1000, nil}, {"page", 2000, []string{"-cells"}}} {
 		t.Run(load.name, func(t *testing.T) {
 			c := c.In(t)
 			c.Must("n1", "rm -rf /unum/linear && mkdir -m 777 /unum/linear && sync /unum/linear")
 			s := newStorm(t, c, []string{"n1", "n2"}, 0, 0, func(r *recRecorder, node string) *recProcess { return linearIn(c, 0, r, node, load.flags...) })
-			ops := load.ops * testenv.Pick(1, 1, 25)
-			harness.Until(t, fmt.Sprint(ops, " operations have ended"), testenv.Pick(harness.HangLimit, harness.HangLimit, time.Hour), func() bool {
-				s.rec.mu.Lock()
-				defer s.rec.mu.Unlock()
-				return len(s.rec.linOps) >= ops
-			})
+			s.awaitFileOps(load.ops * testenv.Pick(1, 1, 25))
 			h := s.files()
 			if len(h.lost) > 0 {
 				t.Errorf("sessions were lost without a fault: %v", h.lost)
@@ -328,6 +339,7 @@ func linearizable(t *testing.T, up func(*testing.T, int, ...string) *harness.Clu
 		h = s.blowWithOutages(faults, run)
 	} else {
 		s.blow(faults, run)
+		s.awaitFileOps(run.ops)
 		h = s.files()
 	}
 	s.complainOfFiles(h)

@@ -27,11 +27,10 @@ type recRun struct {
 // afterwards all five agree byte for byte.
 func TestRecordLinearizable(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Cluster)
+	t.Parallel()
 	run := recRun{length: 30 * time.Second, limit: 6 * time.Minute, ops: 2000, each: 1, longest: 6 * time.Second}
 	if testenv.Runs(testenv.Torture) {
 		run = recRun{length: 10 * time.Minute, limit: 40 * time.Minute, ops: 50_000, each: 10, longest: 30 * time.Second}
-	} else {
-		t.Parallel()
 	}
 	n := testenv.Seed(t)
 	nodes := []string{"n1", "n2", "n3", "n4", "n5"}

@@ -98,13 +98,9 @@ func recGap(ops []recOp, from, dead int64) (time.Duration, bool) {
 // acknowledged is missing.
 func TestTwoAndAWitness(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Cluster)
-	// A survivor waits for an election, 1 to 2 s; a loaded machine for longer.
-	times, limit := 2, time.Minute
-	if testenv.Runs(testenv.Torture) {
-		times, limit = 20, 3*time.Second
-	} else {
-		t.Parallel()
-	}
+	t.Parallel()
+	const limit = 3 * time.Second // a survivor waits for an election, 1 to 2 s
+	times := testenv.Pick(2, 2, 20)
 	rng := rand.New(rand.NewPCG(testenv.Seed(t), 6))
 	c := harness.Up(t, 2, "--witness")
 	nodes, storing := []string{"n1", "n2", "n3"}, []string{"n1", "n2"}
@@ -169,7 +165,7 @@ func TestTwoAndAWitness(t *testing.T) {
 			t.Logf("death %d: %s; no put of %s was acknowledged for %.2f s, no file written for %.2f s", i+1, v, n, record.Seconds(), file.Seconds())
 			worst[v], worstFile[v] = max(worst[v], record), max(worstFile[v], file)
 			if record > limit {
-				t.Errorf("%s died, and no put of %s was acknowledged for %.2f s; limit %v", v, n, record.Seconds(), limit)
+				harness.TooSlow(t, "%s died, and no put of %s was acknowledged for %.2f s; limit %v", v, n, record.Seconds(), limit)
 			}
 		}
 		c.Lab("start", v)

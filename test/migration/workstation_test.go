@@ -61,10 +61,14 @@ func TestWorkstation(t *testing.T) {
 	c.QUntil("n1", "awk 'END {print ($1 > "+strconv.FormatFloat(typed+3, 'f', 3, 64)+")}' own", "1")
 	// A guest runs for a moment while it tries to leave, so the freeze is the first gap.
 	for _, name := range []string{"task", "stays", "attached", "nested"} {
+		c.QUntil("n1", "tail -qn1 "+name+" own | xargs | awk '{print ($2 - $1 > 3)}'", "1") // it stands still while the owner's job runs
 		at, err := strconv.ParseFloat(c.Q("n1", "awk -v t="+strconv.FormatFloat(typed, 'f', 3, 64)+" '$1 > t && $1 - last > 1 {exit} {last = $1} END {print last}' "+name), 64)
+		if err != nil {
+			t.Fatal(err)
+		}
 		took := time.Duration((at - typed) * float64(time.Second))
-		if t.Logf("%s last ran %v after the key", name, took); err != nil || took > testenv.Pick(2*time.Second, 2*time.Second, time.Second) { // torture tests run alone
-			t.Errorf("%s ran for %v after the key (%v)", name, took, err)
+		if t.Logf("%s last ran %v after the key", name, took); took > time.Second {
+			harness.TooSlow(t, "%s must freeze within a second", name)
 		}
 	}
 	c.QFails("n1", "unum kill "+doomed+"; unum wait "+doomed, 143)

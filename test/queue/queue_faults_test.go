@@ -77,6 +77,7 @@ END
 // TestQueuePromises checks the promises of fairness and of deadlines beside 5,000 long jobs.
 func TestQueuePromises(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Queue)
+	t.Parallel()
 	c := harness.UpForQueue(t)
 	flood := func(uid int) string {
 		return c.Q("n1", harness.AsUser(uid)+`unum submit --array 1-5000 sh -c 'echo $UNUM_ARRAY $UNUM_TASK >> started; exec sleep 3600'`)
@@ -87,16 +88,15 @@ func TestQueuePromises(t *testing.T) {
 	began := time.Now()
 	c.Q("n2", harness.AsUser(4002)+"sh -c 'unum wait $(unum submit true)'")
 	if took := time.Since(began); took > 10*time.Second {
-		t.Errorf("the light user's job took %v", took)
-	} else {
-		t.Logf("the light user's job took %v", took)
+		harness.TooSlow(t, "the light user's job took %v", took)
 	}
 
+	limit := testenv.Pick(20, 20, 5) // seconds for a job that sleeps for two; the rest is the margin for a busy machine
 	deadlines := map[string]int64{}
 	for i := 0; len(deadlines) < testenv.Pick(4, 4, 50); i++ {
-		at := time.Now().Add(time.Duration(20+3*i) * time.Second)
-		out, code := c.Sh("n3", fmt.Sprintf("%s%sunum submit --time 5s --deadline %s sh -c 'sleep 2; date +%%s.%%N > ended-$UNUM_JOB'",
-			harness.InQueue, harness.AsUser(4001), at.Format("2006-01-02T15:04:05")))
+		at := time.Now().Add(time.Duration(15+limit+3*i) * time.Second)
+		out, code := c.Sh("n3", fmt.Sprintf("%s%sunum submit --time %ds --deadline %s sh -c 'sleep 2; date +%%s.%%N > ended-$UNUM_JOB'",
+			harness.InQueue, harness.AsUser(4001), limit, at.Format("2006-01-02T15:04:05")))
 		if code == 0 {
 			deadlines[strings.TrimSpace(out)] = at.Unix()
 		} else if !strings.Contains(out, "earliest") || i > 200 {

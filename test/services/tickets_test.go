@@ -14,10 +14,11 @@ import (
 )
 
 // TestTicketShop deploys examples/tickets as its README says. While a crowd buys, the database's node loses power
-// once; in the torture tier, every minute for five minutes. It runs alone, because it limits the pause to a minute.
+// once; in the torture tier, every minute for five minutes.
 func TestTicketShop(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Services)
 	reg := harness.BuildImages(t, harness.TicketImages...)
+	testenv.ParallelAfterSetup(t)
 	buyers := testenv.Pick(10, 10, 100)
 	c := harness.Up(t, 3, "--disk-size", "4G")
 	c.Lab("connect")
@@ -35,13 +36,16 @@ func TestTicketShop(t *testing.T) {
 		buying.Go(func() { cr.Buy(ctx, i) })
 	}
 	sells := func() {
-		before := cr.Sold()
-		if !harness.Holds(time.Minute, func() bool { return cr.Sold() > before+3*buyers }) {
+		before, began := cr.Sold(), time.Now()
+		if !harness.Holds(harness.HangLimit, func() bool { return cr.Sold() > before+3*buyers }) {
 			for _, n := range harness.ThreeNodes {
 				out, _ := c.Sh(n, "UNUM service list tickets-db; UNUM service logs --tail 20 tickets-db 2>&1")
 				t.Logf("%s: %s", n, out)
 			}
-			t.Fatal("the shop did not sell within a minute")
+			t.Fatal("the shop does not sell")
+		}
+		if took := time.Since(began); took > time.Minute {
+			harness.TooSlow(t, "the shop sold only after %v", took)
 		}
 	}
 	sells()

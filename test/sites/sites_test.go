@@ -243,6 +243,7 @@ func TestMirrorUnderFaults(t *testing.T) {
 func TestShopOutlivesItsSite(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Sites)
 	reg := harness.BuildImages(t, harness.TicketImages...)
+	testenv.ParallelAfterSetup(t)
 	c := harness.Up(t, 1, "--sites", "2")
 	c.Lab("connect")
 	linkSites(c, "n1", "n2", "")
@@ -291,7 +292,7 @@ func TestShopOutlivesItsSite(t *testing.T) {
 	deploy("n2")
 	maps.Copy(kept, sell(1, 100, check).Confirmed)
 	if t.Logf("the other site had sold 30 seats after %v", time.Since(destroyed)); time.Since(destroyed) > 5*time.Minute {
-		t.Error("that is too late")
+		harness.TooSlow(t, "the limit is five minutes")
 	}
 
 	c.Lab("start", "n1")

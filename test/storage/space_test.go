@@ -57,14 +57,18 @@ func TestSpaceComesBack(t *testing.T) {
 			for _, m := range nodes {
 				most = max(most, c.Space(m, "/var/lib/unum").Used)
 			}
-			if took := time.Since(removed); took > 2*time.Minute {
-				t.Fatalf("turn %d: a disk has %d MiB in use after %v; %d are allowed after two minutes", turn, most, took, allowed)
+			if took := time.Since(removed); took > 5*time.Minute {
+				t.Fatalf("turn %d: a disk has %d MiB in use after %v; %d are allowed", turn, most, took, allowed)
 			}
 			if most <= allowed {
 				break
 			}
 		}
-		t.Logf("turn %d: the room is back after %v, %d MiB are in use", turn, time.Since(removed).Round(time.Second), most)
+		took := time.Since(removed)
+		t.Logf("turn %d: the room is back after %v, %d MiB are in use", turn, took.Round(time.Second), most)
+		if took > 2*time.Minute {
+			harness.TooSlow(t, "turn %d: the limit is two minutes", turn)
+		}
 		for _, m := range nodes {
 			whole(m)
 		}

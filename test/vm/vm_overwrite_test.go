@@ -13,9 +13,11 @@ import (
 // loses power, and the guest verifies the whole disk on another. The test prints the rate of each period.
 func TestGuestOverwritesItsDisk(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.VM)
+	t.Parallel()
 	c := upForVMs(t, "--disk-size", "4G") // with less, compaction lacks ample space and holds the guest back
 	g, address := linuxGuest(c, "scribbler")
-	const periods, bootMiB, batch = 10, 33, 16 // as in scribbler.c
+	const bootMiB, batch = 33, 16 // as in scribbler.c
+	periods := testenv.Pick(3, 3, 10)
 	period, size := testenv.Pick(3*time.Second, 3*time.Second, 3*time.Minute), testenv.Pick(32, 32, 1024)
 	c.Must("n1", fmt.Sprintf("truncate -s %dM /unum/scribbler.img && UNUM vm create scribbler --mem 192M --disk /unum/scribbler.img --net=%s", bootMiB+size, address))
 	job := placeOn(g, "n2")
