@@ -149,6 +149,7 @@ func TestInterruptUp(t *testing.T) {
 // token, it makes one node.
 func TestInterruptJoin(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Cluster)
+	t.Parallel()
 	for i, p := range points(t, 3, 5, 300*time.Millisecond) {
 		t.Run(p.String(), func(t *testing.T) {
 			t.Parallel()
@@ -290,6 +291,7 @@ func TestInterruptLabUp(t *testing.T) {
 // one sentence says what and what to do, and nothing is made.
 func TestMissingPrivileges(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Cluster)
+	t.Parallel()
 	harness.NeedRoot(t)
 	bin := harness.BuiltBinary(t)
 	const noDev = "mount -t tmpfs -o mode=755 none /dev && mknod -m 666 /dev/null c 1 3 && mknod -m 666 /dev/loop-control c 10 237 && "

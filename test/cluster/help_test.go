@@ -13,6 +13,7 @@ import (
 // and nobody has to be root for it.
 func TestHelp(t *testing.T) {
 	testenv.Declare(t, testenv.Quick, testenv.Cluster)
+	t.Parallel()
 	c := &harness.Cluster{T: t, Bin: harness.BuiltBinary(t)}
 	for _, v := range []struct {
 		args string

@@ -286,6 +286,7 @@ func (d *doer) prefix(found map[string]seen) (int, error) {
 // The model tells a prefix from what is none: a file older than another.
 func TestPrefixIsJudged(t *testing.T) {
 	testenv.Declare(t, testenv.Quick, testenv.Files)
+	t.Parallel()
 	const n = 400
 	d := &doer{seed: 5, done: n, acked: n / 2}
 	s := newSequence(5)

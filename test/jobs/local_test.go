@@ -15,6 +15,7 @@ import (
 // TestSmallAddressSpace: under any limit that lets the kernel load it, Unum says something of its own.
 func TestSmallAddressSpace(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Jobs)
+	t.Parallel()
 	if runtime.GOARCH != "amd64" {
 		t.Skip("only the program for amd64 looks at the limit")
 	}

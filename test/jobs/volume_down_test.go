@@ -13,6 +13,7 @@ import (
 // The others cannot tell that volume from one that is down. The job restarts there, and the volume returns later.
 func TestJobRestartsWhileVolumeIsDown(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Jobs)
+	t.Parallel()
 	const old = "n6"
 	c := harness.Up(t, 6)
 	c.Must("n1", "UNUM volume create v")

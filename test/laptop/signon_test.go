@@ -16,13 +16,13 @@ func advance(c *harness.Cluster, by string) { c.Lab("clock", "n1,n2", by) }
 func upWithProvider(t *testing.T) (*harness.Cluster, *harness.OIDCProvider) {
 	testenv.Program(t, "chromium")
 	harness.NeedOIDCProvider(t)
-	t.Parallel()
 	c := harness.Up(t, 1, "--clients", "1")
 	return c, c.StartOIDCProvider()
 }
 
 func TestOIDC(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Laptop)
+	t.Parallel()
 	c, p := upWithProvider(t)
 	login := func(who, want string) {
 		t.Helper()
@@ -63,6 +63,7 @@ func TestOIDC(t *testing.T) {
 
 func TestOIDCCodeFlow(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Laptop)
+	t.Parallel()
 	c, p := upWithProvider(t)
 	enable := "cd " + p.Dir + "; UNUM sso oidc https://127.0.0.1:9400 --client-id web --console --ca cert"
 	c.FailsWith("n1", enable, "invalid_client")

@@ -71,6 +71,7 @@ func (h *linHistory) nextVisit(part []porcupine.Operation, op *linOp) int64 {
 // The judge lets a node lose names only as far as the promises do.
 func TestLinearCheckOfLostNames(t *testing.T) {
 	testenv.Declare(t, testenv.Quick, testenv.Files)
+	t.Parallel()
 	const a, b = 0, linClients // on n1, which loses its session between 100 and 200, and on n2
 	made := linOp{Client: a, Kind: linCreate, Value: 7, Call: 10}
 	sees := func(client int, at int64) linOp { return linOp{Client: client, Kind: linStat, Value: 7, Call: at} }

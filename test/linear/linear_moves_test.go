@@ -27,9 +27,9 @@ func awakeGroups(c *harness.Cluster, node string) (n int) {
 // fault. Half of the faults find the volume asleep.
 func TestLinearizableWhileVolumesMove(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Files)
-	t.Setenv("UNUM_LAB_GRACE", "3s")
+	t.Parallel()
 	nodes := []string{"n1", "n2", "n3", "n4", "n5", "n6", "n7"}
-	c := harness.Up(t, len(nodes))
+	c := harness.UpWith(t, []string{"UNUM_LAB_GRACE=3s"}, len(nodes))
 	c.Must("n1", "unum volume create linear && chmod 777 /unum/linear && sync /unum/linear && for i in 1 2; do unum volume create v$i; done")
 	volume := c.VolumeNamed("n1", "linear").ID
 	s := newStorm(t, c, nodes, testenv.Seed(t), 7*time.Second, func(r *recRecorder, node string) *recProcess { return linearIn(c, volume, r, node) })

@@ -79,6 +79,7 @@ func (s *entriesSearch) from(state any, next int, open []int) bool {
 
 func TestLinearCheckOfManyOpenOperations(t *testing.T) {
 	testenv.Declare(t, testenv.Quick, testenv.Files)
+	t.Parallel()
 	for missed, want := range map[int64]porcupine.CheckResult{100: porcupine.Ok, 101: porcupine.Illegal} {
 		var p linPart
 		p.add(linInput{linOp: linOp{Kind: linCreate, Value: 7}}, 100)

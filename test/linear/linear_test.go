@@ -263,6 +263,7 @@ func linRun(t *testing.T) recRun {
 // only what a node had not shipped when it lost its session is lost (P3, P5).
 func TestLinearizable(t *testing.T) {
 	testenv.Declare(t, testenv.Quick, testenv.Files)
+	t.Parallel()
 	linearizable(t, harness.Up, linAllFaults())
 }
 
@@ -288,6 +289,7 @@ func linAllFaults() []recFault {
 // TestLinearizableInPeace is the same without faults, and then no session is lost.
 func TestLinearizableInPeace(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Files)
+	t.Parallel()
 	linearizable(t, harness.Up, nil)
 }
 
@@ -296,6 +298,7 @@ func TestLinearizableInPeace(t *testing.T) {
 // Neither node may lose its session, so every acknowledged write must stay.
 func TestLinearizableOnTwoNodes(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Files)
+	t.Parallel()
 	c := harness.Up(t, 2)
 	for _, load := range []struct {
 		name  string

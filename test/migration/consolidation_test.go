@@ -59,6 +59,7 @@ func (c powerLab) flood(name, nodes string) string {
 
 func TestConsolidation(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Migration)
+	t.Parallel()
 	c := upPowerLab(t)
 	c.QWant("n1", "ls -A /sys/power /run/systemd 2>/dev/null | grep -v : | wc -w", "0") // no way to suspend the real machine
 	for _, command := range []string{"auto", "off", "status", "sleep n4", "wake n4"} {
@@ -79,6 +80,7 @@ func TestConsolidation(t *testing.T) {
 
 func TestConsolidationFaults(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Migration)
+	t.Parallel()
 	for name, test := range map[string]func(powerLab){
 		"obstacles": powerLab.obstacles, "packing": powerLab.packing, "demand": powerLab.demand, "failures": powerLab.failures,
 		"command": powerLab.wakeCommand, "replicas": powerLab.replicas,

@@ -27,7 +27,6 @@ func upWithPeerImage(t *testing.T) harness.ImageLab {
 	for _, p := range []string{"runc", "busybox", "curl", "cc", "musl-gcc", "/usr/sbin/nginx"} {
 		testenv.Program(t, p)
 	}
-	t.Parallel()
 	home, err := os.MkdirTemp("/var/tmp", "unum-network")
 	if err != nil {
 		t.Fatal(err)
@@ -55,6 +54,7 @@ func shopAndBlog(t *testing.T) harness.ImageLab {
 
 func TestApplicationNetworks(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Services)
+	t.Parallel()
 	c := shopAndBlog(t)
 	r, nodes, peer := reachable{harness.FloatingLab{Cluster: c.Cluster}}, c.LabNodes(), c.Home+"/bin/peer "
 	prints := func(node, script, want string) {

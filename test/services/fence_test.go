@@ -45,18 +45,21 @@ i=0; until [ -e /run/end ]; do i=$((i+1)); echo $i; echo $i >>long/data || exit 
 // TestFailoverSparesTheJobBeside silences a node with a service and a queued job, whose files somebody reads meanwhile.
 func TestFailoverSparesTheJobBeside(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Services)
+	t.Parallel()
 	failOverBesideJob(t, func(c *harness.Cluster, node string) { c.Lab("cut", node) }, func(c *harness.Cluster, _ string) { c.Lab("heal") })
 }
 
 // TestFailoverDuringDaemonCrashSparesTheJobBeside leaves the separation to the next daemon.
 func TestFailoverDuringDaemonCrashSparesTheJobBeside(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Services)
+	t.Parallel()
 	failOverBesideJob(t, func(c *harness.Cluster, node string) { c.Lab("pause", "--daemon", node) }, func(c *harness.Cluster, node string) { c.Lab("restart", node) })
 }
 
 // TestLostShellLogSparesTheJobBeside reads the log of a shell on a node that is cut off.
 func TestLostShellLogSparesTheJobBeside(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Files)
+	t.Parallel()
 	c := serviceLab(t)
 	c.Q("n1", "mkdir long shell; unum volume create soft; unum volume set soft --semantics session")
 	job := c.Q("n1", "cat >long.sh <<'END'\nexec 8>/unum/soft/draft; echo kept >&8; sync /unum/soft\n"+longJob+"\nEND\nunum submit --on n3 --out long/out sh long.sh")

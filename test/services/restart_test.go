@@ -13,6 +13,7 @@ import (
 // connection to a server, and opens further ones by its name.
 func TestPlannedRestartKeepsConnections(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Services)
+	t.Parallel()
 	c := upWithPeerImage(t)
 	c.Must("n1", c.Script("IMAGE=$app UNUM apply "+c.Home+"/restart.yaml"))
 	nodes := []string{"n1", "n2", "n3"}

@@ -14,6 +14,7 @@ import (
 // It looks them up in the command line's reference, which is generated from the program.
 func TestTutorialsNameRealCommands(t *testing.T) {
 	testenv.Declare(t, testenv.Quick, testenv.Cluster)
+	t.Parallel()
 	reference, err := os.ReadFile("../../docs/reference/cli.md")
 	if err != nil {
 		t.Fatal(err)
@@ -84,6 +85,7 @@ func unknownWords(help map[string]string, code string) (unknown []string) {
 
 func TestOutputMustMatchThePage(t *testing.T) {
 	testenv.Declare(t, testenv.Quick, testenv.Cluster)
+	t.Parallel()
 	const page = "<!-- varies: 0:01 -->\n<!-- copy: n2 -->\n\n    ana@alpha$ squeue\n    1 R  0:01 n2\n    ...\n    n22 (end)\n\n" +
 		"Later:\n\n    ana@alpha$ sinfo n2 n22\n    n2 0:01\n"
 	steps, err := parsePage("page", page)

@@ -190,6 +190,7 @@ func txBehaviours(c *harness.Cluster) { behave.Check(c, behave.TxView(c, "/unum/
 // No two blocks are equal, so it needs that much disk space twice.
 func TestLargeTransaction(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Tx)
+	t.Parallel()
 	percent, err := strconv.Atoi(cmp.Or(os.Getenv("UNUM_TX_PERCENT"), testenv.Pick("1", "1", "100")))
 	if err != nil || percent < 1 {
 		t.Fatal("UNUM_TX_PERCENT must be a positive integer")

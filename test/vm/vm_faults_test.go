@@ -79,6 +79,7 @@ func vmFault(c harness.MigrationLab, f harness.MigrationFault, step, holder stri
 // its host loses power, and it must boot elsewhere with all that it had synced.
 func TestLinuxGuest(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.VM)
+	t.Parallel()
 	c := upForVMs(t)
 	g, address := linuxGuest(c, "tux")
 	own := strings.Fields(c.Must("n1", "getent hosts n1"))[0]

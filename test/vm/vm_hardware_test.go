@@ -38,6 +38,7 @@ func vmUsers(c harness.MigrationLab) (owner, other string) {
 func TestVirtualMachineUEFI(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.VM)
 	testenv.Program(t, "genisoimage")
+	t.Parallel()
 	if _, err := vm.NewVariables(); err != nil {
 		testenv.Missing(t, "needs ovmf: scripts/deps full")
 	}
@@ -138,6 +139,7 @@ func TestVirtualMachineScreen(t *testing.T) {
 // TestVirtualMachineTrim has Linux fill and discard its second disk.
 func TestVirtualMachineTrim(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.VM)
+	t.Parallel()
 	if _, err := os.Stat("/opt/unum-guest/boot"); err != nil {
 		testenv.Missing(t, "needs the guest's kernel: scripts/deps full")
 	}
