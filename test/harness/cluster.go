@@ -48,8 +48,7 @@ type Cluster struct {
 	Bin  string
 	Name string
 
-	daemonEnv []string // from UpWith
-	installed string   // in a lab of UpRelease, a directory with each node's own binary
+	installed string // in a lab of UpRelease, a directory with each node's own binary
 }
 
 // NeedRoot skips the test where there is no root to run a lab, for which the
@@ -66,7 +65,7 @@ func Up(t *testing.T, nodes int, flags ...string) *Cluster {
 	return UpWith(t, nil, nodes, flags...)
 }
 
-// UpWith is Up with more variables in the environment of the nodes' daemons, including those that Lab starts later.
+// UpWith is Up with more variables in the environment of the nodes' daemons.
 func UpWith(t *testing.T, env []string, nodes int, flags ...string) *Cluster {
 	t.Helper()
 	NeedRoot(t)
@@ -76,7 +75,7 @@ func UpWith(t *testing.T, env []string, nodes int, flags ...string) *Cluster {
 // UpBinary is UpWith for the program at bin.
 func UpBinary(t *testing.T, bin string, env []string, nodes int, flags ...string) *Cluster {
 	t.Helper()
-	c := &Cluster{T: t, Bin: bin, daemonEnv: env, Name: testenv.LabName(fmt.Sprint(time.Now().UnixNano() % 1e6))}
+	c := &Cluster{T: t, Bin: bin, Name: testenv.LabName(fmt.Sprint(time.Now().UnixNano() % 1e6))}
 	t.Cleanup(func() {
 		if t.Failed() {
 			logs, _ := filepath.Glob("/var/lib/unum-lab/" + c.Name + "/logs/*.log")
@@ -166,7 +165,7 @@ func (c *Cluster) Must(node, script string) string {
 func (c *Cluster) Lab(verb string, args ...string) {
 	c.T.Helper()
 	// The lab gives up after a minute, and then says which node is unhealthy and why.
-	if _, e, code := c.unumWith(c.daemonEnv, 90*time.Second, append([]string{"lab", verb, "--name", c.Name}, args...)...); code != 0 {
+	if _, e, code := c.Unum(90*time.Second, append([]string{"lab", verb, "--name", c.Name}, args...)...); code != 0 {
 		c.T.Fatalf("lab %s %v: %d %s", verb, args, code, e)
 	}
 }

@@ -23,12 +23,14 @@ import (
 // are their own. The node that made the cluster is first: it leads, and knows the others
 // only by a log that it has yet to read.
 // On a busy machine the restart outlasts their lease, and they wait for the node.
+// The test runs alone, because its commands would starve other clusters.
 func TestCommandsOutliveTheDaemon(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Jobs)
-	t.Parallel()
 	c := harness.Up(t, 3)
 	for _, node := range []string{"n1", "n2"} {
-		c.Step(node, func(c *harness.Cluster) { outlive(c, node) })
+		if outlive(c, node); t.Failed() {
+			t.Fatalf("after the restart of %s", node)
+		}
 	}
 }
 

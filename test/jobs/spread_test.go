@@ -316,9 +316,9 @@ unum submit --wait --spread uname --out nodes -- sh -c 'printenv UNU''M_NODES; u
 	})
 }
 
+// TestSpreadFiveHundredChildren runs alone, because it would starve other clusters.
 func TestSpreadFiveHundredChildren(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Jobs)
-	t.Parallel()
 	c := upForSpread(t, 3)
 	// No child can end before the gate opens, which it does when all have begun.
 	id := c.bash(`mkdir begun; ` + away + `dash --detach -- bash -c 'exec 3< <(until [ -e open ]; do sleep 0.2; done)
@@ -350,9 +350,9 @@ for i in $(seq 12); do
 done
 echo 'fn main() { println!("{}", l7::f()); }' >> src/main.rs`
 
+// TestSpreadBuildsAndPipelines runs alone, because its compilers would starve other clusters.
 func TestSpreadBuildsAndPipelines(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Jobs)
-	t.Parallel()
 	for _, program := range []string{"gcc", "make", "ninja", "/usr/bin/cargo", "parallel", "/usr/bin/python3"} {
 		testenv.Program(t, program)
 	}

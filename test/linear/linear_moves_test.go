@@ -24,12 +24,12 @@ func awakeGroups(c *harness.Cluster, node string) (n int) {
 
 // TestLinearizableWhileVolumesMove is TestLinearizable in a volume that five of seven nodes keep. Each fault strikes a leader,
 // and lasts until the victim's replicas have moved. It returns with outdated ones, and gets its share again during the next
-// fault. Half of the faults find the volume asleep.
+// fault. Half of the faults find the volume asleep. The test runs alone, because seven nodes under load keep the processors busy.
 func TestLinearizableWhileVolumesMove(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Files)
-	t.Parallel()
+	t.Setenv("UNUM_LAB_GRACE", "3s")
 	nodes := []string{"n1", "n2", "n3", "n4", "n5", "n6", "n7"}
-	c := harness.UpWith(t, []string{"UNUM_LAB_GRACE=3s"}, len(nodes))
+	c := harness.Up(t, len(nodes))
 	c.Must("n1", "unum volume create linear && chmod 777 /unum/linear && sync /unum/linear && for i in 1 2; do unum volume create v$i; done")
 	volume := c.VolumeNamed("n1", "linear").ID
 	s := newStorm(t, c, nodes, testenv.Seed(t), 7*time.Second, func(r *recRecorder, node string) *recProcess { return linearIn(c, volume, r, node) })
