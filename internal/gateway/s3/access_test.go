@@ -123,7 +123,7 @@ func TestRunningDownloads(t *testing.T) {
 		meanwhile func()
 		completes bool
 	}{
-		{"ann", func() { f.put("k", "", "X-Amz-Copy-Source: b/k") }, true},
+		{"ann", func() { f.put("k", "", "X-Amz-Copy-Source: b/k", "X-Amz-Metadata-Directive: REPLACE") }, true},
 		{"ann", set(func(s *share.Share) { s.ReadOnly, s.Public = true, true }), true},
 		{"", set(func(s *share.Share) { s.Public = false }), false},
 		{"ann", set(func(s *share.Share) { s.Allow = []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")} }), false},

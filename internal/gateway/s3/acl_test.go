@@ -21,7 +21,9 @@ func TestACLOfAWrite(t *testing.T) {
 		"put":       func(acl string) { f.put("put", "x", "X-Amz-Acl: "+acl) },
 		"presigned": func(acl string) { f.want("200", "PUT /b/presigned?x-amz-acl="+acl, "x") },
 		"copy":      func(acl string) { f.put("copy", "", "X-Amz-Copy-Source: b/source", "X-Amz-Acl: "+acl) },
-		"self":      func(acl string) { f.put("self", "", "X-Amz-Copy-Source: b/self", "X-Amz-Acl: "+acl) },
+		"self": func(acl string) {
+			f.put("self", "", "X-Amz-Copy-Source: b/self", "X-Amz-Metadata-Directive: REPLACE", "X-Amz-Acl: "+acl)
+		},
 		"parts": func(acl string) {
 			var upload struct{ UploadId string }
 			f.decode(f.want("200", "POST /b/parts?uploads", "", "X-Amz-Acl: "+acl), &upload)

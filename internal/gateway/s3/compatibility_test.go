@@ -86,7 +86,7 @@ func TestCopyOntoItselfRenewsTheDate(t *testing.T) {
 	f.chmod("k", 0o666)
 	f.put("k", "x", "X-Amz-Meta-A: b") // chmod has ended the ETag
 	before := time.Now().UnixNano()
-	f.as("bob").put("k", "", "X-Amz-Copy-Source: b/k")
+	f.as("bob").put("k", "", "X-Amz-Copy-Source: b/k", "X-Amz-Metadata-Directive: REPLACE", "X-Amz-Meta-A: b")
 	if r := f.holds("k", "x"); f.stat("k").Mtime < before || r.Get("ETag") != md5ETag("x") || r.Get("X-Amz-Meta-A") != "b" {
 		t.Errorf("dated %d before the copy: %v", before-f.stat("k").Mtime, r.Header)
 	}
@@ -95,6 +95,34 @@ func TestCopyOntoItselfRenewsTheDate(t *testing.T) {
 			t.Errorf("%d became %d at %d", old, now, before)
 		}
 	}
+}
+
+// A client deletes the source after the copy that begins a move.
+func TestMoveOntoItselfIsRefused(t *testing.T) {
+	f := setUp(t)
+	f.put("d/", "")
+	f.put("d/k", "x")
+	refused := func() {
+		t.Helper()
+		for _, key := range []string{"d/k", "d/"} {
+			f.want("InvalidRequest", "PUT /b/"+key, "", "X-Amz-Copy-Source: b/"+key)
+			f.want("InvalidRequest", "PUT /b/"+key, "", "X-Amz-Copy-Source: /b/"+key, "X-Amz-Metadata-Directive: COPY", "X-Amz-Storage-Class: STANDARD", "X-Amz-Acl: private")
+			f.want("InvalidRequest", "PUT /b/"+key, "", "X-Amz-Copy-Source: ro/"+key, "X-Amz-Metadata-Directive: REPLACE") // both shares show one directory
+		}
+	}
+	refused()
+	var upload struct{ UploadId string }
+	f.decode(f.want("200", "POST /b/d/k?uploads", ""), &upload)
+	f.want("InvalidRequest", "PUT /b/d/k?partNumber=1&uploadId="+upload.UploadId, "", "X-Amz-Copy-Source: ro/d/k")
+	f.want("200", "PUT /b/d/k?partNumber=1&uploadId="+upload.UploadId, "", "X-Amz-Copy-Source: b/d/k")
+
+	f.want("200", "PUT /b/d/k", "", "X-Amz-Copy-Source: b/d/k", "X-Amz-Checksum-Algorithm: SHA256")
+	f.want("InvalidRequest", "PUT /b/d/k", "", "X-Amz-Copy-Source: b/d/k", "X-Amz-Checksum-Algorithm: SHA256")
+
+	f.check(f.export.FS.As(users["ann"]).Link(t.Context(), f.stat("d/k").ID, f.stat("d").ID, "link"))
+	refused()
+	f.put("d/link", "", "X-Amz-Copy-Source: b/d/k")
+	f.holds("d/link", "x")
 }
 
 // stepped is a context that calls step before each change, when the file system asks whether it is vfs.Abortable.

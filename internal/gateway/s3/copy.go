@@ -2,6 +2,7 @@ package s3
 
 import (
 	"context"
+	"errors"
 	"net/http"
 	"net/url"
 	"slices"
@@ -70,8 +71,11 @@ func (c *call) copyObject(ctx context.Context) error {
 		return err
 	}
 	defer s.close()
-	headers := s.Headers
-	if c.header.Get("X-Amz-Metadata-Directive") == "REPLACE" {
+	headers, replace := s.Headers, c.header.Get("X-Amz-Metadata-Directive") == "REPLACE"
+	if err := c.checkCopyOntoItself(ctx, s, replace || algorithm != "" && algorithm != s.Checksum.Algorithm); err != nil {
+		return err
+	}
+	if replace {
 		if headers, err = c.headersToKeep(); err != nil {
 			return err
 		}
@@ -90,6 +94,28 @@ func (c *call) copyObject(ctx context.Context) error {
 		return err
 	}
 	return c.reply("CopyObjectResult", result)
+}
+
+// checkCopyOntoItself refuses a copy onto the source's own name, unless it changes the object and names it in one
+// bucket. A client moves an object by copying it and deleting the source, which would then delete the only copy.
+func (c *call) checkCopyOntoItself(ctx context.Context, s source, changes bool) error {
+	target, t, err := c.bucket.find(ctx, c.key)
+	switch {
+	case errors.Is(err, errNoSuchKey):
+		return nil
+	case err != nil:
+		return err
+	case target.ID != s.file.ID:
+		return nil
+	case !target.IsDir() && (t.last().ID != s.trail.last().ID || c.key.name() != s.key.name()): // another hard link
+		return nil
+	case s.bucket != c.bucket.Name:
+		return refuse(http.StatusBadRequest, "InvalidRequest", "The source and the destination are the same file, which both buckets show.")
+	case !changes:
+		return refuse(http.StatusBadRequest, "InvalidRequest",
+			"The source and the destination are the same object. To change its metadata or date, send x-amz-metadata-directive: REPLACE.")
+	}
+	return nil
 }
 
 // replaceHeaders copies an object onto itself, which is how clients change its metadata or renew its date.

@@ -23,6 +23,9 @@ type source struct {
 	object
 	open     *sharefs.OpenFile // nil for a directory
 	withheld uint32            // see bucket.withheld
+	bucket   string
+	key      key
+	trail    trail // leads to the key
 }
 
 // open opens an object. Its content stays readable if the key is replaced or deleted.
@@ -34,7 +37,7 @@ func (b bucket) open(ctx context.Context, k key) (s source, err error) {
 			s.open, err = b.view.Open(ctx, f.ID, true, false)
 		}
 		if err == nil {
-			s.withheld = b.withheld(f, t)
+			s.withheld, s.bucket, s.key, s.trail = b.withheld(f, t), b.Name, k, t
 			s.object, err = b.describe(ctx, f)
 		}
 		if err == nil && (!s.exists() || k.text == rootKey && s.ETag == "") {

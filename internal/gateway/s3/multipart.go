@@ -134,6 +134,9 @@ func (c *call) copyPart(ctx context.Context) error {
 		return err
 	}
 	defer s.close()
+	if err := c.checkCopyOntoItself(ctx, s, true); err != nil { // the upload's other parts may change the object
+		return err
+	}
 	part := s.whole()
 	if header := c.header.Get("X-Amz-Copy-Source-Range"); header != "" {
 		// Unlike Range, this header must state both ends, and both must lie in the object.

@@ -237,13 +237,13 @@ func TestCopy(t *testing.T) {
 		t.Errorf("result %v, headers %v", result, r.Header)
 	}
 	f.want("PreconditionFailed", "PUT /b/other", "", source, "X-Amz-Copy-Source-If-None-Match: "+etag)
-	f.want("PreconditionFailed", "PUT /b/a%20b%2Bc", "", source, "If-None-Match: *")
+	f.as("bob").want("PreconditionFailed", "PUT /b/d/copy", "", source, "If-None-Match: *")
 	f.want("NoSuchKey", "PUT /b/other", "", "X-Amz-Copy-Source: b/none")
 	f.want("InvalidArgument", "PUT /b/other", "", "X-Amz-Copy-Source: b/../k")
 	f.want("InvalidArgument", "PUT /b/other", "", "X-Amz-Copy-Source: ")
 
 	before := f.stat("a b+c")
-	f.want("200", "PUT /b/a%20b%2Bc", "", source, "X-Amz-Metadata-Directive: REPLACE", "X-Amz-Meta-B: 2")
+	f.want("200", "PUT /b/a%20b%2Bc", "", "X-Amz-Copy-Source: /b/a%20b%2Bc", "X-Amz-Metadata-Directive: REPLACE", "X-Amz-Meta-B: 2")
 	if r := f.holds("a b+c", content); r.Get("ETag") != etag || r.Get("X-Amz-Meta-A") != "" || r.Get("X-Amz-Meta-B") != "2" || f.stat("a b+c").ID != before.ID {
 		t.Errorf("after a copy onto itself: %v", r.Header)
 	}
