@@ -95,12 +95,29 @@ func TestSymbolicLinks(t *testing.T) {
 	r.ana.want(403, "PROPFIND", "/s/absolute", "", "Depth: 1")
 	r.ana.want(409, "PUT", "/s/file", "")
 	r.ana.want(403, "COPY", "/s/d", "", "Destination: /s/in/copy")
-	r.ana.want(403, "MOVE", "/s/in/f", "", "Destination: /s/d")
-	r.ana.want(403, "MOVE", "/s/in/f", "", "Destination: /s/d/f")
+	r.ana.want(403, "COPY", "/s/in/f", "", "Destination: /s/d")
+	r.ana.want(403, "MOVE", "/s/d/f", "", "Destination: /s/in/f")
 	r.ana.want(403, "MOVE", "/s/file", "", "Destination: /s/d/f")
 	r.ana.want(403, "MOVE", "/s/in", "", "Destination: /s/d")
 	r.ana.want(204, "DELETE", "/s/in", "")
 	r.ana.has("/s/d/f", "text")
+}
+
+// A client that synchronizes a tree removes the entries of a link that it lacks, one by one.
+func TestNothingIsRemovedThroughALink(t *testing.T) {
+	r := newRig(t)
+	r.ana.want(201, "MKCOL", "/s/run", "")
+	r.ana.want(201, "MKCOL", "/s/run/sub", "")
+	r.symlink("latest", "run")
+	r.symlink("here", ".")
+	r.ana.want(201, "PUT", "/s/latest/sub/f", "text")
+	for _, path := range []string{"/s/latest/sub/f", "/s/latest/sub/", "/s/here/run", "/s/here/latest"} {
+		r.ana.want(403, "DELETE", path, "")
+		r.ana.want(403, "MOVE", path, "", "Destination: /s/trash")
+	}
+	r.ana.want(404, "DELETE", "/s/latest/none", "")
+	r.ana.has("/s/run/sub/f", "text")
+	r.ana.want(204, "DELETE", "/s/run/sub/f", "")
 }
 
 func TestPut(t *testing.T) {

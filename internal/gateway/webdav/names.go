@@ -46,7 +46,7 @@ func (q *request) mkcol() error {
 }
 
 func (q *request) delete() error {
-	e, err := q.locateExisting(q.path)
+	e, err := q.locateForRemoval(q.path)
 	if err != nil {
 		return err
 	}
@@ -79,7 +79,7 @@ func (q *request) wholeTree(e entry) error {
 }
 
 func (q *request) move() error {
-	from, err := q.locateExisting(q.path)
+	from, err := q.locateForRemoval(q.path)
 	if err != nil {
 		return err
 	}

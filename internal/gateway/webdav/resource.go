@@ -100,11 +100,18 @@ func (q *request) locate(p resourcePath) (e entry, err error) {
 	return e, err
 }
 
-// locateExisting is locate for an entry that must exist.
-func (q *request) locateExisting(p resourcePath) (entry, error) {
+// locateForRemoval is locate for an entry that DELETE or MOVE takes away. It refuses a path through a symbolic link:
+// a client sees the link as a directory of its own, and would empty the target in order to remove what it takes for a copy.
+func (q *request) locateForRemoval(p resourcePath) (entry, error) {
 	e, err := q.locate(p)
 	if err == nil && e.file == nil || err != nil && statusOf(err) == http.StatusConflict {
 		return e, refuse(http.StatusNotFound, "no such file or directory")
+	} else if err != nil {
+		return e, err
+	}
+	_, direct, err := q.view.Resolve(q.ctx, p.parent().String())
+	if err == nil && !slices.Equal(resourcePath(direct), p.parent()) {
+		err = refuse(http.StatusForbidden, "the path leads through a symbolic link; use %s", q.urlPath(resourcePath(direct).child(e.name)))
 	}
 	return e, err
 }
