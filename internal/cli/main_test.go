@@ -174,6 +174,26 @@ func TestFlags(t *testing.T) {
 	})
 }
 
+func TestSecondValueOfAFlagIsRefused(t *testing.T) {
+	for _, flag := range []string{"path", "volume", "backup", "to", "as"} {
+		want := "--" + flag + ` takes only one value, but got "a" and "b"`
+		if got := refused(t, "backup restore /nosuch --"+flag+" a --"+flag+"=b"); !strings.Contains(got, want) {
+			t.Errorf("%q, want %q", got, want)
+		}
+	}
+	walk(rootCommand(), func(c *cobra.Command) {
+		flags := c.LocalFlags()
+		flags.VisitAll(func(f *pflag.Flag) {
+			if f.Value.Type() != "string" || f.Changed {
+				return
+			}
+			if first, same, other := flags.Set(f.Name, "a"), flags.Set(f.Name, "a"), flags.Set(f.Name, "b"); first != nil || same != nil || other == nil {
+				t.Errorf("%s --%s: %v; the same value again: %v; another: %v", c.CommandPath(), f.Name, first, same, other)
+			}
+		})
+	})
+}
+
 func TestEveryOptionOfEachIsHandled(t *testing.T) {
 	for _, o := range jobopt.Options {
 		if o.Refusal(jobopt.Each) == nil && setEachOption(new(each.Config), jobopt.Value{Name: o.Name}) != nil {

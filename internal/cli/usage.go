@@ -13,7 +13,7 @@ import (
 )
 
 // strict has all commands from c on refuse in the same words what they do not
-// know: verbs, and arguments too few or too many.
+// know: verbs, arguments too few or too many, and a second value of a flag that takes one.
 func strict(c *cobra.Command) {
 	fits, verbs := c.Args, c.HasSubCommands() && !strings.HasPrefix(c.Use, c.Name()+" PATH") // any word may be a path
 	takesJob := verbs && strings.HasPrefix(c.Use, c.Name()+" ID")                            // in the place of a verb
@@ -33,8 +33,32 @@ func strict(c *cobra.Command) {
 		c.DisableFlagsInUseLine = true
 		c.Flags().SetInterspersed(false) // what follows an unknown verb is the verb's
 	}
+	c.Flags().VisitAll(takeOneValue)
+	c.PersistentFlags().VisitAll(takeOneValue)
 	for _, sub := range c.Commands() {
 		strict(sub)
+	}
+}
+
+// oneValue is the value of a flag that names one thing. The parser alone would keep the last of several, and the command
+// would silently skip the others.
+type oneValue struct {
+	pflag.Value
+	flag *pflag.Flag
+}
+
+var errSecondValue = errors.New("takes only one value")
+
+func (v oneValue) Set(text string) error {
+	if v.flag.Changed && text != v.String() {
+		return errSecondValue
+	}
+	return v.Value.Set(text)
+}
+
+func takeOneValue(f *pflag.Flag) {
+	if f.Value.Type() == "string" {
+		f.Value = oneValue{f.Value, f}
 	}
 }
 
@@ -126,6 +150,9 @@ func misset(c *cobra.Command, err error) error {
 	}
 	var bad *pflag.InvalidValueError
 	if errors.As(err, &bad) {
+		if f := bad.GetFlag(); errors.Is(err, errSecondValue) {
+			return refuse(c, "--%s %w, but got %q and %q", f.Name, errSecondValue, f.Value, bad.GetValue())
+		}
 		if want := wanted[bad.GetFlag().Value.Type()]; want != "" {
 			return refuse(c, "--%s %q: want %s", bad.GetFlag().Name, bad.GetValue(), want)
 		}
