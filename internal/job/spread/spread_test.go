@@ -94,6 +94,40 @@ func TestWordsThatKeepAChild(t *testing.T) {
 	}
 }
 
+// Another node shows all local file systems with one device number, so find -xdev would cross from one into the next.
+func TestMountBelowADirectoryKeepsAChild(t *testing.T) {
+	testenv.Root(t, "to mount a file system")
+	dir := t.TempDir()
+	t.Chdir(dir)
+	must(t, os.MkdirAll("scratch/archive", 0o700), os.Mkdir("work", 0o700), os.Symlink("../scratch", "work/link"),
+		os.WriteFile("work/words", []byte("../scratch -xdev"), 0o600), os.WriteFile("work/script", []byte("#!/bin/sh\nfind link -xdev\n"), 0o700))
+	must(t, unix.Mount("archive", "scratch/archive", "tmpfs", 0, ""))
+	defer unix.Unmount(dir+"/scratch/archive", unix.MNT_DETACH)
+	for _, c := range []struct {
+		cwd, program, arg string
+		stays             bool
+	}{
+		{"work", "/bin/sh", ".", false},
+		{"work", "/bin/sh", "-Isrc/", false},
+		{"work", "/bin/sh", "../scratch/archive", false},
+		{"scratch/archive", "/bin/sh", "-xdev", false},
+		{"work", "/bin/sh", dir + "/scratch", true},
+		{"work", "/bin/sh", "..", true},
+		{"work", "/bin/sh", "link/", true},
+		{"work", "/bin/sh", "--directory=../scratch", true},
+		{"work", "/bin/sh", "find ../scratch -xdev", true},
+		{"work", "/bin/sh", "@words", true},
+		{"work", "./script", "", true},
+		{"scratch", "/bin/sh", "-xdev", true},
+	} {
+		t.Chdir(dir + "/" + c.cwd)
+		v := &Invocation{Path: c.program, Argv: []string{c.program, c.arg}, Script: c.program == "./script"}
+		if stay := v.examineWords(nil); (stay != nil) != c.stays {
+			t.Errorf("%+v: %+v", c, stay)
+		}
+	}
+}
+
 func TestStandInGetsItsInvocation(t *testing.T) {
 	for _, c := range []struct {
 		script       bool

@@ -108,7 +108,9 @@ func candidates(text string) (paths []string) {
 		if !strings.HasPrefix(word, "-") {
 			paths = append(paths, word)
 		} else if i := strings.IndexByte(word, '/'); i > 0 { // -I/dir, -isystem/dir or -Idir/sub
-			paths = append(paths, word[i:], word[min(2, i):])
+			if paths = append(paths, word[min(2, i):]); word[i:] != "/" { // -Idir/ does not name the root
+				paths = append(paths, word[i:])
+			}
 		}
 	}
 	return paths
@@ -117,6 +119,7 @@ func candidates(text string) (paths []string) {
 // wordCheck looks through the texts of one invocation, and keeps the first reason to stay.
 type wordCheck struct {
 	seen    map[string]bool // paths
+	walked  map[string]bool // paths that checkMountsBelow has seen
 	read    map[string]bool // response files
 	mounts  func() []*procinfo.Mount
 	outputs []os.FileInfo // the regular files among the standard output and error
@@ -161,16 +164,28 @@ func (c *wordCheck) isOutput(path string) bool {
 	return err == nil && slices.ContainsFunc(c.outputs, func(out os.FileInfo) bool { return os.SameFile(st, out) })
 }
 
-// checkMountsBelow objects to a directory that a program may walk, if other nodes see a part of it as empty.
+// checkMountsBelow objects to a directory that a program may walk, if something is mounted below it. Other nodes see
+// that mount as empty, or with the directory's device number, so that find -xdev and its like would enter it.
 func (c *wordCheck) checkMountsBelow(path string) {
-	if st, err := os.Stat(path); c.stay != nil || err != nil || !st.IsDir() {
+	if c.stay != nil || c.walked[path] {
+		return
+	}
+	c.walked[path] = true
+	if st, err := os.Stat(path); err != nil || !st.IsDir() {
 		return
 	}
 	dir := strings.TrimSuffix(realPath(path), "/") + "/"
 	for _, m := range c.mounts() {
-		if strings.HasPrefix(m.Mountpoint, dir) && (isBelow(m.Mountpoint, localPaths) || m.Mountpoint+"/" != jobapi.Tree && !deps.LentMount(m)) {
+		if m.Mountpoint != "/" && strings.HasPrefix(m.Mountpoint, dir) {
 			c.object(jobstate.StayLocalPath, " below "+path, m.Mountpoint)
 		}
+	}
+}
+
+// checkMountsIn is checkMountsBelow for the paths in a text.
+func (c *wordCheck) checkMountsIn(text string) {
+	for _, path := range candidates(text) {
+		c.checkMountsBelow(path)
 	}
 }
 
@@ -191,6 +206,7 @@ func (c *wordCheck) checkText(text, source string, bare bool) {
 // checkArguments is checkText for text whose words of the form @FILE stand for the arguments in that file.
 func (c *wordCheck) checkArguments(text, source string, depth int) {
 	c.checkText(text, source, true)
+	c.checkMountsIn(text)
 	for rest := text; c.stay == nil; {
 		_, after, found := strings.Cut(rest, "@")
 		if rest = after; !found {
@@ -213,7 +229,7 @@ func exists(path string) bool { return unix.Access(path, unix.F_OK) == nil }
 
 // examineWords checks the working directory, the program, its arguments and the variables that it will get.
 func (v *Invocation) examineWords(env []string) *jobapi.Stayed {
-	c := &wordCheck{seen: map[string]bool{}, read: map[string]bool{}}
+	c := &wordCheck{seen: map[string]bool{}, walked: map[string]bool{}, read: map[string]bool{}}
 	c.mounts = sync.OnceValue(func() []*procinfo.Mount {
 		mounts, err := procinfo.Mounts(procinfo.OwnMounts)
 		if err != nil {
@@ -231,6 +247,7 @@ func (v *Invocation) examineWords(env []string) *jobapi.Stayed {
 		return &jobapi.Stayed{Reason: jobstate.StayLocalPath, Example: "a removed working directory"}
 	}
 	c.checkPath(cwd, ", the working directory")
+	c.checkMountsBelow(cwd)
 	c.checkPath(v.Path, "")
 	for _, arg := range v.Argv[1:] {
 		if !strings.HasPrefix(arg, "-") { // it may hold spaces
@@ -246,7 +263,9 @@ func (v *Invocation) examineWords(env []string) *jobapi.Stayed {
 		}
 	}
 	if v.Script {
-		c.checkText(string(readStart(v.Path, maxText)), " in "+v.Path, false)
+		text := string(readStart(v.Path, maxText))
+		c.checkText(text, " in "+v.Path, false)
+		c.checkMountsIn(text)
 	}
 	return c.stay
 }

@@ -11,7 +11,6 @@ import (
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/job/jobapi"
-	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
 const (
@@ -171,11 +170,6 @@ const zfsMagic, ubifsMagic = 0x2fc12fc1, 0x24051905
 func Lent(path string, st *unix.Stat_t) bool {
 	var fs unix.Statfs_t
 	return unix.Statfs(path, &fs) == nil && (slices.Contains(keeping, uint32(fs.Type)) || unix.Major(st.Dev) != 0 && fs.Type != unix.FUSE_SUPER_MAGIC)
-}
-
-// LentMount is Lent for a whole mount. It does not touch the file system, whose server may be down.
-func LentMount(m *procinfo.Mount) bool {
-	return slices.Contains([]string{"btrfs", "overlay", "tmpfs", "ramfs", "zfs", "ubifs"}, m.FSType) || m.Major != 0 && !strings.HasPrefix(m.FSType, "fuse")
 }
 
 // directory returns what tells a directory from all others, also from those of a cloned machine; "" if it is not lent or not there.
