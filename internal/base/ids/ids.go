@@ -22,6 +22,15 @@ func (n Node) String() string {
 	return "n" + strconv.FormatUint(uint64(n), 10)
 }
 
+// A name such as n3 can be one node's ID and another's host name. These prefixes say which is meant.
+const (
+	IDPrefix   = "id:"
+	HostPrefix = "host:"
+)
+
+// ExactName returns a name for n that cannot be taken for a host name.
+func (n Node) ExactName() string { return IDPrefix + n.String() }
+
 // ParseNode reads what String printed.
 func ParseNode(s string) (Node, error) {
 	v, err := strconv.ParseUint(strings.TrimPrefix(s, "n"), 10, 64)

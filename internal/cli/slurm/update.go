@@ -219,7 +219,7 @@ func (c *call) updateNodes(ctx context.Context, names string, settings []setting
 			if state == "DRAIN" {
 				_, err = c.client.Record.Put(ctx, &api.PutRequest{Key: jobstate.DrainedPrefix + id.String(), Value: []byte(reason)})
 			} else {
-				_, err = c.client.Node.Undrain(ctx, &api.UndrainRequest{Node: id.String()})
+				_, err = c.client.Node.Undrain(ctx, &api.UndrainRequest{Node: c.client.NodeName(ctx, id)})
 			}
 			return err
 		}); failed != nil {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/frontend"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/rootfs/mounts"
@@ -142,7 +143,13 @@ func (j *job) resolveDirectory(ctx context.Context, current string) error {
 	if err != nil {
 		return err
 	}
-	j.local, j.req.On = true, []string{ids.Node(st.Node).String()}
+	err = j.daemon.ask(ctx, func(ctx context.Context, c *api.Client) error {
+		j.local, j.req.On = true, []string{c.NodeName(ctx, ids.Node(st.Node))}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
 	if len(st.Members) != 1 {
 		j.remark("%s, so the job runs only on this node; work in /unum to use all nodes", why)
 	}

@@ -269,7 +269,8 @@ func fewestCPUs(nodes []*api.QueueNode, need *api.Amount) (least int64) {
 // allows reports whether the job may use a node. It cannot judge a label that the node does not show.
 func (j *job) allows(n *api.QueueNode) bool {
 	named := func(list []string) bool {
-		return slices.Contains(list, n.Host) || slices.Contains(list, ids.Node(n.Node).String())
+		names := []string{n.Host, ids.HostPrefix + n.Host, ids.Node(n.Node).String(), ids.Node(n.Node).ExactName()}
+		return slices.ContainsFunc(list, func(name string) bool { return slices.Contains(names, name) })
 	}
 	for key, want := range j.req.Labels {
 		if have, ok := n.Labels[key]; have != want && (ok || key != processorLabel) {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/control/socket"
 )
 
@@ -227,3 +228,19 @@ type streamOut struct {
 
 func (s *streamOut) RecvMsg(m any) error { return s.c.wrap(s.ClientStream.RecvMsg(m)) }
 func (s *streamOut) SendMsg(m any) error { return s.c.wrap(s.ClientStream.SendMsg(m)) }
+
+// NodeNames returns a function that spells IDs so that a request selects those nodes. It adds a prefix only if the daemon
+// finds one of the given IDs ambiguous, because a daemon of release 0.5 does not know the prefix.
+func (c *Client) NodeNames(ctx context.Context, nodes ...ids.Node) func(ids.Node) string {
+	req := &ResolveRequest{}
+	for _, n := range nodes {
+		req.Names = append(req.Names, n.String())
+	}
+	if _, err := c.Node.Resolve(ctx, req); errs.Has(err, errs.Invalid) {
+		return ids.Node.ExactName
+	}
+	return ids.Node.String
+}
+
+// NodeName is NodeNames for one node.
+func (c *Client) NodeName(ctx context.Context, n ids.Node) string { return c.NodeNames(ctx, n)(n) }

@@ -460,7 +460,7 @@ func (r *rig) up() {
 		}
 	}
 	resolve := func(s string) (ids.Node, error) {
-		n, err := ids.ParseNode(strings.TrimPrefix(s, "host-"))
+		n, err := ids.ParseNode(strings.TrimPrefix(strings.TrimPrefix(s, ids.IDPrefix), "host-"))
 		if err != nil || n > 2 {
 			return 0, errs.E(errs.NotFound, "", "", "no node %s", s)
 		}

@@ -138,6 +138,7 @@ func (s *run) connect(ctx context.Context) (c *api.Client, err error) {
 		for began := time.Now(); ; {
 			if c, err = api.Dial(ctx, socket.Path()); err == nil {
 				if err = s.placer.discover(ctx, c); err == nil {
+					s.pool.nameOf = c.NodeNames(ctx, slices.Collect(maps.Keys(s.placer.available))...)
 					s.pool.room, err = askRoom(ctx, c, s.cfg.Demand)
 				}
 				if err != nil {

@@ -25,6 +25,7 @@ const (
 // pool holds the workers, at most one for each node unless the user has a limit.
 type pool struct {
 	cfg     *Config
+	nameOf  func(ids.Node) string // selects a node
 	events  chan event
 	workers []*worker
 	running sync.Map // as keys, the workers that have not ended; for relayPauses
@@ -35,7 +36,7 @@ type pool struct {
 }
 
 func newPool(cfg *Config) *pool {
-	return &pool{cfg: cfg, events: make(chan event, 256)}
+	return &pool{cfg: cfg, nameOf: ids.Node.String, events: make(chan event, 256)}
 }
 
 // worker returns a worker on a node that can take a task, and starts it if necessary. It can be given tasks at once.
@@ -55,7 +56,7 @@ func (p *pool) worker(ctx context.Context, n ids.Node, remote bool) (*worker, er
 		}
 	}
 	cmd.Args[0] = taskrunner.Name
-	cmd.On, cmd.Env, cmd.Root = n.String(), p.cfg.Env, p.cfg.Root
+	cmd.On, cmd.Env, cmd.Root = p.nameOf(n), p.cfg.Env, p.cfg.Root
 	if p.cfg.Patience != 0 {
 		cmd.Patience = new(p.cfg.Patience.Or(0))
 	}

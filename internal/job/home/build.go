@@ -21,7 +21,7 @@ func (h *Home) buildHandler(mapIDs bool) socket.Handler {
 		if err != nil {
 			return err
 		}
-		return c.Send([]byte(h.cfg.Self.String()))
+		return c.Send([]byte(h.cfg.Self.ExactName()))
 	}
 }
 

@@ -89,8 +89,8 @@ func (h *Home) Restore(ctx context.Context, who inproc.Who, n checkpoint.Named, 
 	if w := was.Local.Wants; w != nil && on == "" {
 		r.ask.CPUs, r.ask.Memory, r.ask.Labels = w.CPUs, w.Memory, w.Labels
 		for _, not := range w.NotOn {
-			if _, err := h.cfg.Resolve(not.String()); err == nil {
-				r.ask.NotOn = append(r.ask.NotOn, not.String())
+			if _, err := h.cfg.Resolve(not.ExactName()); err == nil {
+				r.ask.NotOn = append(r.ask.NotOn, not.ExactName())
 			}
 		}
 	}

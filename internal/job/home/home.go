@@ -186,6 +186,9 @@ func (r *run) prepare(ctx context.Context, peer socket.Cred) (_ jobapi.Event, ok
 	h, a := r.h, r.ask
 	r.l = proto.Launch{Incarnation: 1, UID: peer.UID, GID: peer.GID, Groups: peer.Groups, Program: a.Program,
 		Detach: a.Detach, Name: a.Name, Timeout: a.Timeout, Pinned: a.On != "", Memory: a.Memory, Every: a.Every, Patience: a.Patience, Movable: a.Movable, Limits: a.Limits(), Allocation: allocationOf(a)}
+	if r.l.Allocation != 0 {
+		a.On = h.hostOfAllocation(a.On)
+	}
 	if peer.Client != 0 {
 		r.l.Client, r.l.Guest, r.l.Program.Pipes = peer.Client, true, nil
 	} else {

@@ -128,7 +128,7 @@ func (r *run) status(s jobapi.Status) {
 
 // removed reports whether the command's node has left the cluster.
 func (r *run) removed() bool {
-	_, err := r.h.cfg.Resolve(r.node.String())
+	_, err := r.h.cfg.Resolve(r.node.ExactName())
 	return errs.Has(err, errs.NotFound)
 }
 

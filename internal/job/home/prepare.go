@@ -22,7 +22,7 @@ func (r *run) pinTransaction() error {
 	case r.h.cfg.Here.RootOf(r.l.Parent, r.l.UID) != nil:
 		return errs.E(errs.NotSupported, "", "", "a job with another root file system cannot start a transaction").WithRemedy("start the job with --root here")
 	}
-	r.ask.On, r.l.Pinned, r.l.Transaction = cmp.Or(r.ask.On, r.h.cfg.Self.String()), true, r.ask.Transaction
+	r.ask.On, r.l.Pinned, r.l.Transaction = cmp.Or(r.ask.On, r.h.cfg.Self.ExactName()), true, r.ask.Transaction
 	return nil
 }
 

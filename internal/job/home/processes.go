@@ -83,7 +83,7 @@ func (h *Home) allProcesses(ctx context.Context, pid uint32) []jobProcesses {
 		switch rec := &now.Jobs[i].Record; {
 		case caller.UID != 0 && caller.UID != rec.Spec.UID && !slices.Contains(caller.Also, rec.Spec.UID):
 		case rec.State == jobstate.Lost && !slices.Contains(live, rec.Node):
-			if _, err := h.cfg.Resolve(rec.Node.String()); err == nil { // the node is still a member
+			if _, err := h.cfg.Resolve(rec.Node.ExactName()); err == nil { // the node is still a member
 				all[i] = jobProcesses{job: rec.ID, node: rec.Node, lost: true,
 					err: errs.E(errs.Unavailable, "", "", "job %d was lost with node %s, and may still run", rec.ID, h.nodeName(rec.Node))}
 			}

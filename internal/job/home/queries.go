@@ -291,7 +291,7 @@ func (h *Home) Forget(ctx context.Context, id ids.Job, uid uint32) error {
 	}
 	if rec.Node != 0 {
 		_, err := h.cfg.RPC.Call(ctx, rec.Node, proto.MethodForget, proto.ForgetReq{Job: id}, nil, nil)
-		if _, left := h.cfg.Resolve(rec.Node.String()); err != nil && !errs.Has(left, errs.NotFound) { // who left for good has taken it along
+		if _, left := h.cfg.Resolve(rec.Node.ExactName()); err != nil && !errs.Has(left, errs.NotFound) { // who left for good has taken it along
 			return errs.Wrap(err, "", "")
 		}
 	}

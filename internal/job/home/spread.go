@@ -61,7 +61,7 @@ func (r *run) keepSpreaderHere() {
 	a := r.ask
 	elsewhere := a.On != "" || r.l.Client != 0 || a.Restart || len(a.NotOn)+len(a.Labels) > 0 || a.Memory > 0
 	if len(a.Program.Spread) > 0 && !elsewhere && r.h.cfg.Here.RootOf(r.l.Parent, r.l.UID) == nil {
-		a.On, r.l.Pinned, a.Like = r.h.cfg.Self.String(), true, nil
+		a.On, r.l.Pinned, a.Like = r.h.cfg.Self.ExactName(), true, nil
 	}
 }
 

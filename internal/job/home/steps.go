@@ -20,7 +20,7 @@ func (h *Home) serveStep(_ context.Context, c *socket.Conn, req []byte) error {
 	if err := wire.Unmarshal(req, &r); err != nil {
 		return err
 	}
-	return h.cfg.Here.ReportStep(c.Peer.PID, c.Peer.UID, &r, h.cfg.Resolve)
+	return h.cfg.Here.ReportStep(c.Peer.PID, c.Peer.UID, &r, func(host string) (ids.Node, error) { return h.cfg.Resolve(h.hostOfAllocation(host)) })
 }
 
 // gatherLimit bounds a call to the node of a meeting. It exceeds the time for which that node holds the call.
@@ -71,6 +71,15 @@ func allocationOf(a *jobapi.Ask) ids.Job {
 	}
 	id, _ := strconv.ParseUint(a.Program.Getenv(jobapi.AllocationVariable), 10, 64)
 	return ids.Job(id)
+}
+
+// hostOfAllocation returns a name for a node of a queued job that cannot be taken for another node's ID. A job's
+// variables, and so its launchers, name its nodes by host name.
+func (h *Home) hostOfAllocation(host string) string {
+	if _, err := h.cfg.Resolve(host); errs.Has(err, errs.Invalid) {
+		return ids.HostPrefix + host
+	}
+	return host
 }
 
 // joinAllocation makes the command a part of the job that has started it, if it is one, until leave is called.

@@ -73,7 +73,11 @@ func (s *Server) forward(local call, who caller, begin *api.TransactionRequest) 
 			}
 		}
 	}()
-	for resp.Node = node.String(); ; {
+	resp.Node = node.String() // the client shows this name, and starts the command by it
+	if _, err := s.cfg.Resolve(resp.Node); errs.Has(err, errs.Invalid) {
+		resp.Node = node.ExactName()
+	}
+	for {
 		if err := local.Send(resp); err != nil || resp.Outcome != api.TransactionResponse_NONE {
 			return err
 		}

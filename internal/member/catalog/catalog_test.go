@@ -3,11 +3,33 @@ package catalog
 import (
 	"testing"
 
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/member/datadir"
 )
+
+func TestNameWithTwoMeanings(t *testing.T) {
+	c := New(Config{Self: 1, File: datadir.NewNodeFile(datadir.Dir{}, datadir.Info{}), Changed: func() {}})
+	list := Snapshot{Revision: 1}
+	for i, host := range []string{"n1", "n3", "N2.example.org", "alpha", "n1", "n9"} {
+		list.Members = append(list.Members, state.Member{ID: ids.Node(i + 1), Hostname: host, State: state.Active})
+	}
+	c.Set(list)
+	for name, want := range map[string]ids.Node{"n1": 1, "n4": 4, "n5": 5, "n9": 6, "alpha": 4, "n2.example.org": 3,
+		"id:n2": 2, "id:n3": 3, "host:n2": 3, "host:n3": 2, "host:alpha": 4} {
+		if got, err := c.ByName(name); got != want || err != nil {
+			t.Errorf("%s: %v, %v; want %v", name, got, err, want)
+		}
+	}
+	for name, want := range map[string]errs.Class{"n2": errs.Invalid, "n3": errs.Invalid, "host:n1": errs.Invalid,
+		"id:n9": errs.NotFound, "id:alpha": errs.NotFound, "host:n4": errs.NotFound, "host:": errs.NotFound} {
+		if got, err := c.ByName(name); !errs.Has(err, want) {
+			t.Errorf("%s: %v, %v; want class %v", name, got, err, want)
+		}
+	}
+}
 
 // TestSuccessor: who came later at the address of a member, and was admitted, is
 // known also when it has left.

@@ -101,30 +101,40 @@ func (cat *Catalog) At(addr string) []ids.Node { return cat.indexed().at[addr] }
 // Hostname returns a member's host name.
 func (cat *Catalog) Hostname(p ids.Node) string { return cat.Known()[p].Hostname }
 
-// ByName finds a member by ID, host name or short host name.
+// ByName finds a member by ID, host name or short host name. It refuses a name that is one member's ID and only another's
+// host name, with class Invalid. The prefixes ids.IDPrefix and ids.HostPrefix choose one meaning.
 func (cat *Catalog) ByName(name string) (ids.Node, error) {
 	if name == "." || name == "local" {
 		return cat.cfg.Self, nil
 	}
+	var byID ids.Node
 	var found, short []ids.Node
-	for _, m := range cat.Members() {
-		host, _, _ := strings.Cut(m.Hostname, ".")
-		switch {
-		case m.ID.String() == name:
-			return m.ID, nil
-		case strings.EqualFold(m.Hostname, name):
+	id, host := strings.TrimPrefix(name, ids.IDPrefix), strings.TrimPrefix(name, ids.HostPrefix)
+	for _, m := range cat.indexed().current {
+		if m.ID.String() == id {
+			byID = m.ID
+		}
+		switch label, _, _ := strings.Cut(m.Hostname, "."); {
+		case id != name || host == "":
+		case strings.EqualFold(m.Hostname, host):
 			found = append(found, m.ID)
-		case strings.EqualFold(host, name):
+		case strings.EqualFold(label, host):
 			short = append(short, m.ID)
 		}
 	}
+	hosts := slices.Concat(found, short)
 	if found == nil {
 		found = short
 	}
-	switch len(found) {
-	case 1:
+	switch {
+	case byID != 0 && (len(hosts) == 0 || slices.Contains(hosts, byID)):
+		return byID, nil
+	case byID != 0:
+		return 0, errs.E(errs.Invalid, "find node", name, "that is both the ID of the machine %q and the host name of node %v", cat.Hostname(byID), hosts[0]).
+			WithRemedy("write %s for the ID, or %s for the host name", ids.IDPrefix+name, ids.HostPrefix+name)
+	case len(found) == 1:
 		return found[0], nil
-	case 0:
+	case len(found) == 0:
 		return 0, errs.E(errs.NotFound, "find node", name, "there is no such node").WithRemedy("unum nodes")
 	}
 	return 0, errs.E(errs.Invalid, "find node", name, "%d nodes have this host name", len(found)).WithRemedy("use the node's ID (unum nodes lists them)")

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/objects"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
@@ -73,9 +74,12 @@ func (s *Server) resolve(v state.View, name string) (Subject, error) {
 		return backup(destination), nil
 	}
 	all, err := s.subjects(v)
-	if _, exists := all[name]; !exists {
+	_, notID := ids.ParseNode(name)
+	if _, exists := all[name]; !exists || notID == nil {
 		if node, err := s.Catalog.ByName(name); err == nil {
 			name = node.String()
+		} else if errs.Has(err, errs.Invalid) {
+			return Subject{}, err
 		}
 	}
 	if subject, exists := all[name]; exists || err != nil {

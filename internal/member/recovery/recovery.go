@@ -212,7 +212,7 @@ func (rc *Recoverer) lostNode(name string) (ids.Node, error) {
 				p, err = m.ID, nil
 			}
 		}
-		if id, bad := ids.ParseNode(name); bad == nil && id.String() == name {
+		if id, bad := ids.ParseNode(strings.TrimPrefix(name, ids.IDPrefix)); bad == nil && (id.String() == name || id.ExactName() == name) {
 			p, err = id, nil
 		}
 	}

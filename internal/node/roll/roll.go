@@ -186,7 +186,7 @@ func (r *roller) undrain(ctx context.Context) error {
 		return nil
 	}
 	err := r.ask(context.WithoutCancel(ctx), askLimit, func(ctx context.Context, c *api.Client) error {
-		_, err := c.Node.Undrain(ctx, &api.UndrainRequest{Node: r.drained.String()})
+		_, err := c.Node.Undrain(ctx, &api.UndrainRequest{Node: c.NodeName(ctx, r.drained)})
 		return err
 	})
 	if err != nil && !errs.Has(err, errs.NotFound) { // it may have been removed since

@@ -51,7 +51,7 @@ func (s *step) drainNode(ctx context.Context) error {
 	s.say("%sdraining, because %s", s.prefix, s.node.Info.MountObstacle)
 	id := ids.Node(s.node.Member.Id)
 	return s.ask(ctx, s.Timeout+askLimit, func(ctx context.Context, c *api.Client) error {
-		stream, err := c.Node.Drain(ctx, &api.DrainRequest{Node: id.String(), Timeout: durationpb.New(s.Timeout)})
+		stream, err := c.Node.Drain(ctx, &api.DrainRequest{Node: c.NodeName(ctx, id), Timeout: durationpb.New(s.Timeout)})
 		var left []uint64
 		for err == nil {
 			var r *api.DrainResponse

@@ -120,7 +120,7 @@ function migrate(job) {
     /** @type {Member[]} */
     const members = await get("nodes");
     const targets = members.filter((m) => m.alive && m.role === "store" && !m.drained && !job.nodes?.some((n) => n === m.id || n === m.hostname));
-    select.append(...targets.map((m) => h("option", { value: m.id }, m.id === m.hostname ? m.id : `${m.id} (${m.hostname})`)));
+    select.append(...targets.map((m) => h("option", { value: `id:${m.id}` }, m.id === m.hostname ? m.id : `${m.id} (${m.hostname})`)));
   });
   return ask({
     title: `Migrate job ${job.label}`, verb: "Migrate",

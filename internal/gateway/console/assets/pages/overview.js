@@ -105,7 +105,7 @@ function status(m) {
 function nodeTable(members, session, refresh) {
   /** @param {Member} m */
   const actions = (m) => session.root && m.role === "store" && (m.drained
-    ? button("Undrain", () => attempt(() => post(`nodes/${m.id}/undrain`)).then(refresh), "small")
+    ? button("Undrain", () => attempt(() => post(`nodes/id:${m.id}/undrain`)).then(refresh), "small")
     : button("Drain", () => drain(m).then(refresh), "small"));
   return table(members, (m) => m.id, [
     ["Node", (m) => [h("strong", {}, m.id), m.hostname !== m.id && ` ${m.hostname}`, h("small", {}, m.addr)]],
@@ -129,7 +129,7 @@ async function drain(m) {
   const hint = h("p", {}, "If you stop waiting, the node stays drained, but its remaining jobs may stay on it.");
   const dialog = inform(`Draining ${m.id}`, [log, hint], "Stop waiting");
   try {
-    await stream("POST", `nodes/${m.id}/drain`, dialog.closed, (/** @type {Outcome} */ line) => log.append(`${line.text}\n`));
+    await stream("POST", `nodes/id:${m.id}/drain`, dialog.closed, (/** @type {Outcome} */ line) => log.append(`${line.text}\n`));
     hint.remove();
   } catch (error) {
     hint.replaceWith(problem(error));
