@@ -229,7 +229,7 @@ func TestRights(t *testing.T) {
 		}
 		r.is(err, message.ErrRight)
 	}
-	if again, err := message.ParseRight(secret + "\r\n"); err != nil || again.ID() != r.stat(c).Rights[0].ID {
+	if again, err := message.ParseRight("\xff\xfe" + strings.Join(strings.Split(secret+"\r\n", ""), "\x00") + "\x00"); err != nil || again.ID() != r.stat(c).Rights[0].ID {
 		t.Error(again, err)
 	}
 	r.ok(c.Revoke(ctx, right.ID()))

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/textfile"
 	"github.com/unum-os/unum/internal/control/api"
 )
 
@@ -50,7 +51,7 @@ func (r Right) bytes() []byte {
 
 // ParseRight is the inverse of [Right.Secret]. It ignores surrounding white space.
 func ParseRight(text string) (Right, error) {
-	text, ok := strings.CutPrefix(strings.TrimSpace(strings.TrimPrefix(text, "\uFEFF")), RightPrefix)
+	text, ok := strings.CutPrefix(strings.TrimSpace(textfile.Decode(text)), RightPrefix)
 	token, err := base64.RawURLEncoding.Strict().DecodeString(text)
 	if !ok || err != nil || len(token) != rightSize {
 		return Right{}, &failure{err: errs.E(errs.Unauthorized, "", "", "the text is not one complete right")}

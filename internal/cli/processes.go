@@ -11,6 +11,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/internal/base/table"
+	"github.com/unum-os/unum/internal/base/textfile"
 	"github.com/unum-os/unum/internal/base/units"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/queueview"
@@ -103,7 +104,7 @@ func runKillProcess(ctx context.Context, sock string, errOut io.Writer, signal, 
 	if err != nil {
 		return fail(errOut, "kill", err)
 	}
-	pid, err := strconv.ParseUint(strings.Trim(pidText, "\ufeff \t\r\n"), 10, 31) // it often comes from a file
+	pid, err := strconv.ParseUint(strings.TrimSpace(textfile.Decode(pidText)), 10, 31) // it often comes from a file
 	if err != nil || pid == 0 {
 		return fail(errOut, "kill", errs.E(errs.Invalid, "", "", "--pid %.40q: want one number above 0, as unum ps --processes shows them", pidText))
 	}

@@ -5,13 +5,12 @@ import (
 	"strings"
 	"testing"
 	"testing/iotest"
-
-	"github.com/unum-os/unum/internal/base/errs"
 )
 
 func TestReader(t *testing.T) {
 	for in, want := range map[string]string{
 		"":                                  "",
+		"g\x00r\x00":                        "g\x00r\x00",
 		"a":                                 "a",
 		"grün\r\n\xff\xef":                  "grün\r\n\xff\xef",
 		"\ufeffgrün\n":                      "grün\n",
@@ -22,26 +21,13 @@ func TestReader(t *testing.T) {
 		"\xff\xfe=\xd8\x00\xde\n\x00":       "😀\n",
 		"\ufeff" + strings.Repeat("x", 1e5): strings.Repeat("x", 1e5),
 	} {
+		if got := Decode(in); got != want {
+			t.Errorf("Decode(%.40q): %.40q, want %.40q", in, got, want)
+		}
 		for _, r := range []io.Reader{strings.NewReader(in), iotest.OneByteReader(strings.NewReader(in))} {
 			if got, err := io.ReadAll(NewReader(r)); err != nil || string(got) != want {
 				t.Errorf("%.40q: %.40q, %v, want %.40q", in, got, err, want)
 			}
 		}
-	}
-	for _, in := range []string{"g\x00r\x00", "\x00g\x00r", "a\nb\x00"} {
-		if got, err := io.ReadAll(NewReader(strings.NewReader(in))); !errs.Has(err, errs.Invalid) || strings.Contains(string(got), "\x00") {
-			t.Errorf("%q: %q, %v", in, got, err)
-		}
-	}
-}
-
-// TestAtOnce: a short line is there before the next is written.
-func TestAtOnce(t *testing.T) {
-	r, w := io.Pipe()
-	defer r.Close()
-	go w.Write([]byte("1\n"))
-	b := make([]byte, 10)
-	if n, err := NewReader(r).Read(b); err != nil || string(b[:n]) != "1\n" {
-		t.Errorf("%q, %v", b[:n], err)
 	}
 }

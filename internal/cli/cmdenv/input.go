@@ -17,9 +17,6 @@ import (
 // a secret is one line there, and not shown. The end of ctx ends it.
 func Input(ctx context.Context, what string, most int64, secret bool) ([]byte, error) {
 	fd, in := int(os.Stdin.Fd()), io.LimitReader(os.Stdin, most)
-	if secret { // a token; any other value is kept as it is
-		in = textfile.NewReader(in)
-	}
 	read := func() ([]byte, error) { return io.ReadAll(in) }
 	if shown, err := unix.IoctlGetTermios(fd, unix.TCGETS); err == nil && secret {
 		read = func() ([]byte, error) { return bufio.NewReader(in).ReadBytes('\n') }
@@ -39,6 +36,9 @@ func Input(ctx context.Context, what string, most int64, secret bool) ([]byte, e
 		return nil, context.Cause(ctx)
 	} else if err == io.EOF {
 		err = nil
+	}
+	if secret { // a token; any other value is kept as it is
+		b = textfile.Decode(b)
 	}
 	return b, errs.Wrap(err, "read the "+what, "standard input")
 }

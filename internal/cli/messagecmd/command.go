@@ -20,6 +20,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/internal/base/table"
+	"github.com/unum-os/unum/internal/base/textfile"
 	"github.com/unum-os/unum/internal/base/units"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/message"
@@ -164,7 +165,7 @@ func readStart(path string) (string, error) {
 	}
 	defer f.Close()
 	b, err := io.ReadAll(io.LimitReader(f, maxRightFile))
-	return string(b), err
+	return string(textfile.Decode(b)), err
 }
 
 func (k kind) create() *cobra.Command {

@@ -1,7 +1,6 @@
 package servicecmd
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"io"
@@ -53,7 +52,7 @@ func readDrafts(path string, stdin io.Reader, in *compose.Input) (source, error)
 
 // isCompose tells a Compose file from TOML by its first statement, or else by its name.
 func (s source) isCompose() bool {
-	text, _ := io.ReadAll(textfile.NewReader(bytes.NewReader(s.text))) // the parser reports it
+	text := textfile.Decode(s.text)
 	return s.text == nil || regexp.MustCompile(`^(\s|#[^\r\n]*[\r\n])*(---|%YAML|\{|["']?[\w.-]+["']? *:)`).Match(text) ||
 		slices.Contains([]string{".yaml", ".yml"}, strings.ToLower(filepath.Ext(s.name)))
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/internal/base/table"
+	"github.com/unum-os/unum/internal/base/textfile"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/secretcmd"
 	"github.com/unum-os/unum/internal/cluster/clusterversion"
@@ -77,7 +78,7 @@ func readText(cmd *cobra.Command, label, file string) (string, error) {
 		return "", nil
 	}
 	b, err := secretcmd.ReadValue(cmd.Context(), label, file, cmd.ErrOrStderr())
-	text := strings.Trim(string(b), "\ufeff \t\r\n")
+	text := strings.Trim(string(textfile.Decode(b)), " \t\r\n")
 	if err == nil && (text == "" || len(b) > secret.MaxValue || api.Text(text) != text || strings.Contains(text, "\x00")) {
 		err = errs.E(errs.Invalid, "read", file, "the %s must be UTF-8 text of 1 to %d bytes", label, secret.MaxValue)
 	}

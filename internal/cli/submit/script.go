@@ -36,9 +36,9 @@ type script struct {
 }
 
 func decodeScript(name string, raw []byte) (*script, error) {
-	b, err := io.ReadAll(textfile.NewReader(bytes.NewReader(raw)))
+	b := textfile.Decode(raw)
 	switch {
-	case err != nil:
+	case bytes.IndexByte(b, 0) >= 0:
 		return nil, errBinary
 	case len(raw) > maxScript:
 		return nil, fmt.Errorf("a script may have at most %s", units.Bytes(maxScript))

@@ -80,6 +80,13 @@ func TestBadXML(t *testing.T) {
 	}
 }
 
+func TestXMLWithAByteOrderMark(t *testing.T) {
+	r := newRig(t)
+	const body = `<propfind xmlns="DAV:"><allprop/></propfind>`
+	r.ana.want(207, "PROPFIND", "/s/", "\ufeff"+body, "Depth: 0")
+	r.ana.want(207, "PROPFIND", "/s/", "\xff\xfe"+strings.Join(strings.Split(body, ""), "\x00")+"\x00", "Depth: 0")
+}
+
 func TestListingSpansPages(t *testing.T) {
 	r := newRig(t)
 	var names []string

@@ -6,6 +6,8 @@ import (
 	"io"
 	"net/http"
 	"strings"
+
+	"github.com/unum-os/unum/internal/base/textfile"
 )
 
 const (
@@ -29,7 +31,7 @@ func readXML(body io.Reader) (document, error) {
 	if len(text) > maxXML {
 		return document{}, refuse(http.StatusRequestEntityTooLarge, "the XML body is longer than %d bytes", maxXML)
 	}
-	return parseXML(bytes.TrimSpace(bytes.TrimPrefix(text, []byte("\ufeff"))))
+	return parseXML(bytes.TrimSpace(textfile.Decode(text)))
 }
 
 // parseXML checks what the library's decoder does not: the limits, document type declarations, and prefixes that

@@ -85,9 +85,6 @@ func lines(r io.Reader, null bool) iter.Seq2[[]byte, error] {
 		}
 		empty := 0
 		for line, err := range split(&newlines{r: textfile.NewReader(r)}, '\n') {
-			if errs.Has(err, errs.Invalid) {
-				err = errs.E(errs.Invalid, "", "", "it contains a NUL byte").WithRemedy("--null, if lines end with NUL as from find -print0; otherwise save the list as UTF-8")
-			}
 			if err != nil {
 				yield(nil, err)
 				return
@@ -108,7 +105,8 @@ func lines(r io.Reader, null bool) iter.Seq2[[]byte, error] {
 	}
 }
 
-// newlines turns CR LF and a lone CR into LF, without waiting for the byte after a CR.
+// newlines turns CR LF and a lone CR into LF, without waiting for the byte after a CR. It refuses a NUL, which no
+// argument can hold.
 type newlines struct {
 	r       io.Reader
 	afterCR bool
@@ -119,6 +117,9 @@ func (n *newlines) Read(p []byte) (int, error) {
 	out := p[:0]
 	for _, b := range p[:got] {
 		switch {
+		case b == 0:
+			return len(out), errs.E(errs.Invalid, "", "", "it contains a NUL byte").
+				WithRemedy("--null, if lines end with NUL as from find -print0; otherwise save the list as UTF-8")
 		case b == '\r':
 			out = append(out, '\n')
 		case b != '\n' || !n.afterCR:

@@ -53,7 +53,7 @@ func (b *resumeFile) open(argv []string) error {
 	}
 	in := bufio.NewReaderSize(b.f, 64<<10)
 	first, err := in.ReadBytes('\n')
-	first = bytes.TrimPrefix(first, []byte("\ufeff")) // of an editor
+	first = bytes.TrimPrefix(first, []byte("\ufeff")) // of an editor; UTF-16 stays refused, because this file is appended to
 	if len(first) == 0 && err == io.EOF {
 		return b.write(h)
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/moby/patternmatcher/ignorefile"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/textfile"
 )
 
 const (
@@ -46,7 +47,7 @@ func readText(name string) (string, error) {
 func ignorePatterns(names ...string) ([]string, error) {
 	for _, name := range names {
 		if text, err := readText(name); err == nil {
-			return ignorefile.ReadAll(strings.NewReader(text))
+			return ignorefile.ReadAll(textfile.NewReader(strings.NewReader(text)))
 		} else if !errors.Is(err, fs.ErrNotExist) {
 			return nil, err
 		}

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/textfile"
 )
 
 // instruction is one instruction of a Dockerfile. Only its variables and its references to images and files are understood; buildah does the rest.
@@ -83,7 +84,7 @@ func splitInstructions(text, escape string) (list []instruction) {
 
 // parseDockerfile reads a Dockerfile up to its target, which is by default the last stage.
 func parseDockerfile(text, target, processor string, args map[string]string) (*dockerfile, error) {
-	text = strings.ReplaceAll(strings.TrimPrefix(text, "\ufeff"), "\r\n", "\n") + "\n"
+	text = strings.ReplaceAll(textfile.Decode(text), "\r\n", "\n") + "\n"
 	d, escape := &dockerfile{given: args, global: platformArguments(processor), inHeader: map[string]bool{},
 		matchesNothing: func(string) bool { return false }}, `\`
 	if escapeDirective.MatchString(text) {

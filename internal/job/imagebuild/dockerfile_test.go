@@ -37,6 +37,7 @@ var dockerfiles = []struct{ text, target, want string }{
 	{"FROM a AS one\nARG T=tool V\nFROM one\nCOPY --from=$T:$V / /", "",
 		"FROM [a] AS one\nKEY\nARG T=tool\nARG V\nFROM one\nARG T=tool V\nCOPY --from=[tool:2] / /\n[]"},
 	{"FROM a AS one\nONBUILD COPY f /\nFROM one", "", "FROM [a] AS one\nONBUILD COPY f /\nFROM one\n[.]"},
+	{"\xff\xfe" + strings.Join(strings.Split("FROM a\r\n", ""), "\x00") + "\x00", "", "FROM [a]\n[]"},
 	{"RUN x", "", "error: the Dockerfile has no FROM"},
 	{"FROM", "", `error: FROM "": want IMAGE [AS NAME]`},
 	{"FROM a AS b", "c", `error: the Dockerfile has no stage "c"`},

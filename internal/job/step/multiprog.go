@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/unum-os/unum/internal/base/textfile"
 )
 
 // maxPrograms is Slurm's limit on the bytes of a --multi-prog file. The file travels in one argument.
@@ -46,10 +48,11 @@ func ReadPrograms(path string) (p Programs, tasks int, err error) {
 }
 
 func (p Programs) lines() (lines []programLine, err error) {
-	if len(p) > maxPrograms || slices.Contains(p, 0) {
+	decoded := textfile.Decode(p)
+	if len(p) > maxPrograms || slices.Contains(decoded, 0) {
 		return nil, fmt.Errorf("want a text file of at most %d bytes", maxPrograms)
 	}
-	texts := strings.Split(strings.ReplaceAll(strings.TrimPrefix(string(p), "\ufeff"), "\r\n", "\n"), "\n")
+	texts := strings.Split(strings.ReplaceAll(string(decoded), "\r\n", "\n"), "\n")
 	for i := 0; i < len(texts); i++ {
 		l, text := programLine{number: i + 1}, strings.TrimLeft(texts[i], " \t")
 		if text == "" || text[0] == '#' {

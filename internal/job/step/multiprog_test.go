@@ -1,6 +1,19 @@
 package step
 
-import "testing"
+import (
+	"fmt"
+	"strings"
+	"testing"
+)
+
+func TestProgramsWithAByteOrderMark(t *testing.T) {
+	const text = "0 echo a\r\n"
+	for _, p := range []string{"\ufeff" + text, "\xff\xfe" + strings.Join(strings.Split(text, ""), "\x00") + "\x00"} {
+		if got, err := Programs(p).commands(1, []string{"file"}); err != nil || fmt.Sprint(got) != "[[echo a]]" {
+			t.Errorf("%q: %q, %v", p, got, err)
+		}
+	}
+}
 
 // FuzzPrograms checks that a file which is accepted gives each task a program, followed by srun's own arguments.
 func FuzzPrograms(f *testing.F) {

@@ -40,9 +40,6 @@ func ReadTrace(r io.Reader, name string, machines []Machine) ([]Job, error) {
 	in := bufio.NewReader(textfile.NewReader(r))
 	for {
 		b, err := in.Peek(1)
-		if errs.Has(err, errs.Invalid) {
-			return nil, errs.Wrap(err, "read trace", name)
-		}
 		if err != nil {
 			return nil, errs.E(errs.Invalid, "read trace", name, "it is empty")
 		}

@@ -21,6 +21,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/printable"
+	"github.com/unum-os/unum/internal/base/textfile"
 	"github.com/unum-os/unum/internal/member/datadir"
 	"github.com/unum-os/unum/internal/sys/fscrypt"
 	"github.com/unum-os/unum/internal/sys/shell"
@@ -67,7 +68,9 @@ func (c Command) key(ctx context.Context) (*fscrypt.Key, error) {
 		return nil, errs.E(errs.Unavailable, "", "", "key-command failed: %v%s", err, messages)
 	}
 	// The key must survive being pasted into a password manager, or saved by an editor.
-	lines := bytes.FieldsFunc(bytes.Trim(out, "\ufeff \t\r\n"), func(r rune) bool { return r == '\r' || r == '\n' })
+	decoded := textfile.Decode(out)
+	defer clear(decoded)
+	lines := bytes.FieldsFunc(bytes.Trim(decoded, " \t\r\n"), func(r rune) bool { return r == '\r' || r == '\n' })
 	text := bytes.Join(lines, nil)
 	defer clear(text)
 	switch {

@@ -38,7 +38,8 @@ func refused(t *testing.T, err error, words string) {
 }
 
 func TestKeyAsPeopleSaveIt(t *testing.T) {
-	for _, c := range []Command{right, `printf %s "$(seq 30)"`, `printf '\357\273\277'; seq 30 | sed 's/$/\r/'`, "echo ' '; seq 30; echo; echo warning >&2"} {
+	for _, c := range []Command{right, `printf %s "$(seq 30)"`, `printf '\357\273\277'; seq 30 | sed 's/$/\r/'`, "echo ' '; seq 30; echo; echo warning >&2",
+		`printf '\377\376'; seq 30 | iconv -t UTF-16LE`} {
 		if key, err := c.key(t.Context()); err != nil || hex.EncodeToString(key[:]) != golden {
 			t.Errorf("%s: %x, %v", c, key, err)
 		}

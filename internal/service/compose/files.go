@@ -71,8 +71,10 @@ func (r *reader) readText(path string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	data, err = io.ReadAll(textfile.NewReader(bytes.NewReader(data)))
-	return strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(string(data)), errs.Wrap(err, "", r.shown(path))
+	if data = textfile.Decode(data); bytes.IndexByte(data, 0) >= 0 { // a variable's value would pass it on
+		return "", errs.E(errs.Invalid, "", r.shown(path), "not a text file: it contains a NUL byte").WithRemedy("save it as UTF-8")
+	}
+	return strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(string(data)), nil
 }
 
 func missing(err error) bool { return errors.Is(err, fs.ErrNotExist) || errs.Has(err, errs.NotFound) }

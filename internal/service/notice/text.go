@@ -7,6 +7,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/printable"
+	"github.com/unum-os/unum/internal/base/textfile"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
 )
@@ -23,7 +24,7 @@ var ErrTooLong error = errs.E(errs.TooLarge, "", "", "a notice has at most %d by
 
 // clean replaces what could control a terminal or reorder text with a question mark.
 func clean(text string) string {
-	text = strings.ReplaceAll(strings.TrimPrefix(text, "\ufeff"), "\r\n", "\n")
+	text = strings.ReplaceAll(textfile.Decode(text), "\r\n", "\n")
 	return strings.Map(func(r rune) rune {
 		if unicode.IsGraphic(r) && r != unicode.ReplacementChar || r == '\n' || r == '\t' || unicode.Is(unicode.Join_Control, r) {
 			return r

@@ -16,6 +16,7 @@ func TestClean(t *testing.T) {
 	for text, want := range map[string]string{
 		"\ufeffa\r\n\tb\r\n\r\n":     "a\n\tb",
 		"a\rb\x1b]0;x\a\u009b2J\x9b": "a?b?]0;x??2J?",
+		"\xff\xfea\x00\r\x00\n\x00":  "a",
 		"\u202egnp.exe\u2028":        "?gnp.exe?",
 		"Grüße 日本 👩\u200d💻 <b>":      "Grüße 日本 👩\u200d💻 <b>",
 	} {

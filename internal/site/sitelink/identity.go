@@ -22,6 +22,7 @@ import (
 
 	"github.com/unum-os/unum/internal/auth/pki"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/textfile"
 	"github.com/unum-os/unum/internal/cluster/rpc"
 )
 
@@ -95,7 +96,7 @@ func (t Token) Text() string {
 
 // ParseToken reverses Text, also after a mail program has wrapped the line.
 func ParseToken(text string) (t Token, err error) {
-	line, addrs, found := strings.Cut(strings.Trim(strings.Join(strings.Fields(text), ""), "\ufeff\"'<>."), "@")
+	line, addrs, found := strings.Cut(strings.Trim(strings.Join(strings.Fields(textfile.Decode(text)), ""), "\"'<>."), "@")
 	b, err := pki.DecodeLine(TokenPrefix, line, len(t.Key)+len(t.Secret))
 	if err != nil {
 		return t, err

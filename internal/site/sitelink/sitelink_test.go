@@ -19,7 +19,8 @@ var sample = Token{Key: NewIdentity(pki.Secret{1}, "salt").Public(), Secret: [16
 
 func TestTokenAsPeopleSendIt(t *testing.T) {
 	text := sample.Text()
-	for _, variant := range []string{text, "\ufeff" + text + "\r\n", `"` + text + `".`, text[:70] + "\n " + text[70:], strings.Replace(text, ":7400", "", 1)} {
+	for _, variant := range []string{text, "\ufeff" + text + "\r\n", `"` + text + `".`, text[:70] + "\n " + text[70:], strings.Replace(text, ":7400", "", 1),
+		"\xff\xfe" + strings.Join(strings.Split(text, ""), "\x00") + "\x00"} {
 		if got, err := ParseToken(variant); err != nil || !reflect.DeepEqual(got, sample) {
 			t.Errorf("%q: %v, %v", variant, got.Addrs, err)
 		}

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/textfile"
 	"github.com/unum-os/unum/internal/cluster/objects"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
@@ -76,7 +77,7 @@ func (s *Service) SetACME(ctx context.Context, req *api.ACMESettings) (*api.HTTP
 func (r *Record) configure(req *api.ACMESettings) error {
 	u, badURL := url.Parse(req.Directory)
 	email, badEmail := mail.ParseAddress(req.Email)
-	roots := asText(req.Roots)
+	roots := textfile.Decode(req.Roots)
 	switch {
 	case badURL != nil || u.Scheme != "https" || u.Hostname() == "" || u.User != nil || len(req.Directory) > state.MaxPath:
 		return invalid("want the URL of an ACME directory, with https:// and without a password")

@@ -5,7 +5,6 @@ import (
 	"crypto/rsa"
 	"crypto/tls"
 	"crypto/x509"
-	"io"
 	"slices"
 	"time"
 
@@ -20,18 +19,12 @@ const (
 	minRSA = 2048
 )
 
-// asText undoes what an editor may have done to a PEM file. A binary file fails later, as not PEM.
-func asText(b []byte) []byte {
-	text, _ := io.ReadAll(textfile.NewReader(bytes.NewReader(b)))
-	return text
-}
-
 // parsePair reads an administrator's certificate, and refuses one that no client would accept now.
 func parsePair(chain, key []byte, now time.Time) (*tls.Certificate, error) {
 	if max(len(chain), len(key)) > maxPEM {
 		return nil, invalid("the certificate or its key exceeds %d KiB", maxPEM>>10)
 	}
-	chain, key = asText(chain), asText(key)
+	chain, key = textfile.Decode(chain), textfile.Decode(key)
 	c, err := tls.X509KeyPair(chain, key)
 	switch {
 	case err != nil && bytes.Contains(key, []byte("ENCRYPTED")):
