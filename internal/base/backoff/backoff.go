@@ -28,3 +28,16 @@ func (b *Backoff) Wait(ctx context.Context) bool { return clock.Sleep(ctx, b.Nex
 
 // Reset starts the sequence again.
 func (b *Backoff) Reset() { b.delays.Reset() }
+
+// After returns the delay that follows last in the sequence of New, or first if last is 0. It is for a caller that
+// keeps or adjusts the last delay itself.
+func After(last, first, limit time.Duration) time.Duration { return min(max(2*last, first), limit) }
+
+// Nth returns the delay at index n of the sequence of New, for a caller that counts its attempts. A negative n counts as 0.
+func Nth(n int, first, limit time.Duration) time.Duration {
+	delay := min(first, limit)
+	for ; n > 0 && delay < limit; n-- {
+		delay = After(delay, first, limit)
+	}
+	return delay
+}

@@ -32,3 +32,14 @@ func TestWaitEndsWithContext(t *testing.T) {
 		}
 	})
 }
+
+func TestAfterAndNthFollowTheSequence(t *testing.T) {
+	const first, limit = time.Second, 10 * time.Second
+	delays, last := New(first, limit), time.Duration(0)
+	for n := range 70 {
+		want := delays.Next()
+		if last = After(last, first, limit); last != want || Nth(n, first, limit) != want {
+			t.Errorf("delay %d: After gives %v and Nth %v, want %v", n, last, Nth(n, first, limit), want)
+		}
+	}
+}

@@ -20,6 +20,7 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/base/backoff"
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/printable"
@@ -77,14 +78,14 @@ func (o output) drain(ctx context.Context) error {
 	if err := o.Flush(); err != nil {
 		return err
 	}
-	for pause := 10 * time.Microsecond; ; pause = min(2*pause, 50*time.Millisecond) {
+	for pauses := backoff.New(10*time.Microsecond, 50*time.Millisecond); ; {
 		ended := context.Cause(ctx) // first, because the reader may take the rest and then exit
 		if unread, err := unix.IoctlGetUint32(syscall.Stdout, unix.TIOCINQ); err != nil || unread == 0 {
 			return err
 		} else if ended != nil {
 			return ended
 		}
-		unix.Nanosleep(new(unix.NsecToTimespec(int64(pause))), nil) // Go's timers take a millisecond
+		unix.Nanosleep(new(unix.NsecToTimespec(int64(pauses.Next()))), nil) // Go's timers take a millisecond
 	}
 }
 

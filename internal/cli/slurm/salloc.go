@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/backoff"
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/cli/submit"
@@ -140,7 +141,8 @@ func (c *call) inform(format string, args ...any) {
 // awaitStart returns a job when it runs or has ended.
 func (c *call) awaitStart(ctx context.Context, id uint64, limit time.Duration) (job, error) {
 	began, answered, announced := time.Now(), time.Now(), false
-	for pause := firstLook; ; pause = min(2*pause, longestLook) {
+	for pauses := backoff.New(firstLook, longestLook); ; {
+		pause := pauses.Next()
 		jobs, err := c.jobs(ctx, &filter{ids: []jobID{{job: id}}})
 		if err == nil && len(jobs) != 1 {
 			err = errs.E(errs.Unavailable, "", "", "the queue does not show job %d", id) // this node may be catching up

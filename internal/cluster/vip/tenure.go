@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/backoff"
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 )
@@ -70,12 +71,11 @@ const (
 // announce sends gratuitous ARP until ctx ends. It also asks the clock: a daemon that was stopped may get here before
 // the tenure's timer has fired, and would draw the traffic away from its successor.
 func (m *Manager) announce(ctx context.Context, addr netip.Addr, send func(netip.Addr) error) {
-	for pause := firstAnnouncement; ctx.Err() == nil; pause = min(2*pause, announceEvery) {
+	for pauses := backoff.New(firstAnnouncement, announceEvery); ctx.Err() == nil; pauses.Wait(ctx) {
 		if m.holds(addr) {
 			if err := send(addr); err != nil {
 				m.cfg.Log.Debug("cannot announce a floating address", "addr", addr, "err", err)
 			}
 		}
-		clock.Sleep(ctx, pause)
 	}
 }

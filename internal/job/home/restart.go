@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/auth/idmap"
+	"github.com/unum-os/unum/internal/base/backoff"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
@@ -51,11 +52,7 @@ func (h *Home) Give(ctx context.Context, r jobstate.Job) error {
 
 // restartTime returns when the incarnation that waits may begin, by how the one before began.
 func restartTime(r *jobstate.Job) time.Time {
-	rest := proto.RestartPause
-	for n := ids.Incarnation(2); n < r.Runs() && rest < maxRestartPause; n++ {
-		rest *= 2
-	}
-	return time.Unix(0, r.Start).Add(min(rest, maxRestartPause))
+	return time.Unix(0, r.Start).Add(backoff.Nth(int(r.Runs())-2, proto.RestartPause, maxRestartPause))
 }
 
 // Candidate is a restartable job that needs a node.

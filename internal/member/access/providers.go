@@ -11,6 +11,7 @@ import (
 
 	"github.com/unum-os/unum/internal/auth/pki"
 	"github.com/unum-os/unum/internal/auth/principal"
+	"github.com/unum-os/unum/internal/base/backoff"
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -125,7 +126,7 @@ func (l *Login) nextRetry(connected bool) time.Duration {
 	if l.Credential.Provider == "" || !connected {
 		return renewRetry
 	}
-	return min(max(2*l.retry, renewRetry), maxProviderRetry)
+	return backoff.After(l.retry, renewRetry, maxProviderRetry)
 }
 
 // renew asks for a newer credential.

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/backoff"
 	"github.com/unum-os/unum/internal/base/buffer"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -149,7 +150,7 @@ func (cs *chains) avoid(e edge) {
 	if now.Before(a.until) { // the blocks that were under way together count once
 		return
 	}
-	pause := min(max(2*a.pause, cs.times.backoff), cs.times.longest)
+	pause := backoff.After(a.pause, cs.times.backoff, cs.times.longest)
 	cs.broken[e] = avoidance{now.Add(pause), pause}
 }
 

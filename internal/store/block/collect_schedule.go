@@ -211,7 +211,7 @@ func (cs *collectSchedule) end(v ids.Volume, began clock.Instant, freed uint64, 
 	case out.released > 0:
 		g.waited = cs.times.collect
 	default:
-		g.waited = min(max(2*g.waited, cs.times.collect), cs.times.again)
+		g.waited = backoff.After(g.waited, cs.times.collect, cs.times.again)
 	}
 	if g.retries, g.retryAt, g.collected = nil, (time.Time{}), began; g.waited > 0 {
 		g.schedule(g.waited)

@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/base/backoff"
 	"github.com/unum-os/unum/internal/job/driver"
 	unified "github.com/unum-os/unum/internal/sys/cgroup"
 )
@@ -56,9 +57,9 @@ func (t *task) watch() (stop func()) {
 		if guard && !dir.Has(oomGroupFile) {
 			longest = guardEvery
 		}
-		for pause := firstLook; ; pause = min(2*pause, longest) {
+		for pauses := backoff.New(firstLook, longest); ; {
 			select {
-			case <-time.After(pause):
+			case <-time.After(pauses.Next()):
 			case <-quit:
 				return
 			}
