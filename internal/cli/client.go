@@ -54,7 +54,7 @@ func persist(ctx context.Context, sock string, f func(c *api.Client) error) erro
 		} else if took > api.ReconnectPause { // it went away while this waited
 			away = 0
 		}
-		if !jobapi.Transient(err) || away >= limit || !clock.Sleep(ctx, api.ReconnectPause) {
+		if !errs.Transient(err) || away >= limit || !clock.Sleep(ctx, api.ReconnectPause) {
 			return err
 		}
 	}

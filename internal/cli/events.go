@@ -63,7 +63,7 @@ func (p *eventPrinter) follow(ctx context.Context) error {
 		err := p.poll(ctx)
 		switch {
 		case err == nil, ctx.Err() != nil:
-		case !errs.Has(err, errs.Unavailable) && !errs.Has(err, errs.Timeout):
+		case !errs.Unanswered(err):
 			return err
 		case !away:
 			fmt.Fprintf(p.errOut, "unum: waiting for the daemon: %s\n", errs.Line(err))

@@ -177,13 +177,13 @@ func knock(ctx context.Context, out io.Writer, limit, quiet time.Duration, addr 
 	}()
 	for {
 		err := try(lctx)
-		again := errs.Has(err, errs.Unavailable) || errs.Has(err, errs.NoQuorum) || errs.Has(err, errs.Timeout) // one attempt has a limit of its own
+		again := errs.Transient(err) // one attempt has a limit of its own
 		if again && lctx.Err() == nil {
 			if clock.Sleep(lctx, joinAgain) {
 				continue
 			}
 		}
-		if ctx.Err() == nil && (errs.Has(err, errs.Unavailable) || errs.Has(err, errs.Timeout)) {
+		if ctx.Err() == nil && errs.Unanswered(err) {
 			return silent(err, addr)
 		}
 		return err

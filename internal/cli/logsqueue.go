@@ -52,7 +52,7 @@ func (p *logPrinter) submitted(ctx context.Context, e *api.QueueEntry) error {
 		}
 	}
 	err := p.log(ctx, e.Job)
-	absent := errs.Has(err, errs.Unavailable) || errs.Has(err, errs.Timeout)
+	absent := errs.Unanswered(err)
 	awaited := p.follow && e.State < api.QueueEntry_COMPLETED                                      // success would say that the job has ended
 	if len(e.Stdout) > 0 && e.Starts > 0 && (errs.Has(err, errs.NotFound) || absent && !awaited) { // the file outlives the log and its node
 		return nil

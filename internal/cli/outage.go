@@ -32,7 +32,7 @@ func watchOutages(ctx context.Context, sock string, errOut io.Writer, verb, job 
 		for reached, pause := time.Now(), probeEvery; clock.Sleep(ctx, pause); {
 			began := time.Now()
 			pause = probeEvery
-			if err := probeJob(ctx, sock, job); !jobapi.Transient(err) || ctx.Err() != nil {
+			if err := probeJob(ctx, sock, job); !errs.Transient(err) || ctx.Err() != nil {
 				reached = time.Now()
 				if !w.waiting.Swap(false) {
 					pause += min(20*reached.Sub(began), awayLimit) // probing a large array is costly

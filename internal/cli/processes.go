@@ -49,7 +49,7 @@ func forJobsOrAll(ctx context.Context, sock string, errOut io.Writer, subcommand
 	err := api.Connect(ctx, sock, func(c *api.Client) error { return do(ctx, c, 0) })
 	if err == nil {
 		return 0
-	} else if code := fail(errOut, subcommand, err); errs.Has(err, errs.Unavailable) || errs.Has(err, errs.Timeout) {
+	} else if code := fail(errOut, subcommand, err); errs.Unanswered(err) {
 		return code
 	}
 	return 1

@@ -69,7 +69,7 @@ func deleteSnapshot(cmd *cobra.Command, volume, name string) error {
 	return changeSnapshots(cmd, volume, func(ctx context.Context, c *api.Client, _ bool) error {
 		list, err := c.Volumes.ListSnapshots(ctx, &api.ListSnapshotsRequest{Volume: volume})
 		again := meant != nil
-		if err != nil && (again || jobapi.Transient(err)) {
+		if err != nil && (again || errs.Transient(err)) {
 			return err
 		}
 		var taken *timestamppb.Timestamp
@@ -98,14 +98,14 @@ func changeSnapshots(cmd *cobra.Command, volume string, change func(ctx context.
 			if !again && socket.Patience(socket.Path(), 0) > 0 {
 				ctx, cancel := context.WithTimeout(ctx, jobapi.NoticeAfter)
 				defer cancel()
-				if _, err := c.Volumes.ListSnapshots(ctx, &api.ListSnapshotsRequest{Volume: volume}); jobapi.Transient(err) {
+				if _, err := c.Volumes.ListSnapshots(ctx, &api.ListSnapshotsRequest{Volume: volume}); errs.Transient(err) {
 					return err
 				}
 			}
 			defer func() { again = true }()
 			return change(ctx, c, again)
 		})
-		if !jobapi.Transient(err) || time.Since(began) >= socket.Patience(socket.Path(), 0) || !clock.Sleep(cmd.Context(), api.ReconnectPause) {
+		if !errs.Transient(err) || time.Since(began) >= socket.Patience(socket.Path(), 0) || !clock.Sleep(cmd.Context(), api.ReconnectPause) {
 			return err
 		}
 		if !told && time.Since(began) >= jobapi.NoticeAfter {

@@ -10,7 +10,6 @@ import (
 	"github.com/unum-os/unum/internal/base/backoff"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/job/jobapi"
 )
 
 // firstResume and lastResume bound the pauses between a backup's attempts during an outage.
@@ -26,7 +25,7 @@ func (o outage) Unwrap() error { return o.error }
 
 // markOutage marks an error of the control API if it may pass. A daemon that stops interrupts its requests.
 func markOutage(err error) error {
-	if jobapi.Transient(err) || errs.Has(err, errs.Interrupted) {
+	if errs.Transient(err) || errs.Has(err, errs.Interrupted) {
 		return outage{err}
 	}
 	return err

@@ -119,6 +119,13 @@ func (c Class) String() string {
 	return table[c].name
 }
 
+// Unanswered reports whether err says that a peer did not answer. The peer may have carried out the request.
+func Unanswered(err error) bool { return Has(err, Unavailable) || Has(err, Timeout) }
+
+// Transient reports whether err may pass with an outage: a peer did not answer, or a group has no leader. The request
+// may have taken effect, so repeat it only if that does no harm.
+func Transient(err error) bool { return Unanswered(err) || Has(err, NoQuorum) || Has(err, NotLeader) }
+
 // Errno returns the errno a program sees for the class.
 func (c Class) Errno() syscall.Errno {
 	if c >= numClasses {

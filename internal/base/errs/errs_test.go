@@ -3,6 +3,7 @@ package errs
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"syscall"
 	"testing"
 )
@@ -33,5 +34,21 @@ func TestClassSurvivesWrapping(t *testing.T) {
 func TestErrno(t *testing.T) {
 	if Errno(nil) != 0 || Errno(errors.New("x")) != syscall.EIO || Errno(syscall.ENOTDIR) != syscall.ENOTDIR {
 		t.Fatal("errno mapping")
+	}
+}
+
+func TestTransientClasses(t *testing.T) {
+	var unanswered, transient []Class
+	for c := range numClasses {
+		err := fmt.Errorf("wrapped: %w", c.Err())
+		if Unanswered(err) {
+			unanswered = append(unanswered, c)
+		}
+		if Transient(err) {
+			transient = append(transient, c)
+		}
+	}
+	if !slices.Equal(unanswered, []Class{Unavailable, Timeout}) || !slices.Equal(transient, []Class{NoQuorum, NotLeader, Unavailable, Timeout}) || Transient(nil) {
+		t.Errorf("unanswered: %v; transient: %v; nil is transient: %v", unanswered, transient, Transient(nil))
 	}
 }

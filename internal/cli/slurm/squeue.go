@@ -10,7 +10,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/unum-os/unum/internal/cli/submit"
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/slurmopt"
 	"github.com/unum-os/unum/internal/sched/queue"
@@ -180,7 +180,7 @@ func squeue(ctx context.Context, c *call) error {
 		}
 	}
 	jobs, err := c.jobs(ctx, &f)
-	if submit.Transient(err) { // after any other first line, JupyterHub concludes that the job has gone
+	if errs.Transient(err) { // after any other first line, JupyterHub concludes that the job has gone
 		fmt.Fprintln(c.errOut, "slurm_load_jobs error: Unable to contact slurm controller (connect failure)")
 	}
 	if err != nil {

@@ -77,7 +77,7 @@ func presentUntilDecided(ctx context.Context, req *api.LoginRequest, interval ti
 		switch r, err := present(); {
 		case err == nil && r.User == nil:
 			req.Evidence, failures = r.Pending, nil
-		case (errs.Has(err, errs.Unavailable) || errs.Has(err, errs.Busy) || errs.Has(err, errs.Timeout)) && len(failures) < maxFailures:
+		case (errs.Unanswered(err) || errs.Has(err, errs.Busy)) && len(failures) < maxFailures:
 			failures = append(failures, err)
 		case errs.Has(err, errs.Unauthorized) && len(failures) > 0: // a code works once, so the failed attempt may be the cause
 			return nil, errs.E(errs.Unauthorized, "", "", "%s; the next attempt was refused: %w", errs.Line(failures[0]), err)

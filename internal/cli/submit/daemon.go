@@ -39,15 +39,6 @@ type daemon struct {
 	known *api.SiteResponse
 }
 
-// Transient reports whether a request failed only because the daemon or the queue was out of reach.
-func Transient(err error) bool {
-	switch errs.ClassOf(err) {
-	case errs.Unavailable, errs.Timeout, errs.NoQuorum, errs.NotLeader:
-		return true
-	}
-	return false
-}
-
 // once calls f on a new connection.
 func (d *daemon) once(ctx context.Context, f func(context.Context, *api.Client) error) error {
 	return api.Connect(ctx, d.socket, func(c *api.Client) error {
@@ -67,7 +58,7 @@ func (d *daemon) ask(ctx context.Context, f func(context.Context, *api.Client) e
 			giveUp = time.Now().Add(d.patience)
 		}
 		// The daemon reports the end of an attempt as an interruption.
-		again := Transient(err) || errs.Has(err, errs.Interrupted)
+		again := errs.Transient(err) || errs.Has(err, errs.Interrupted)
 		expected := d.seen || socket.Patience(d.socket, 0) > 0
 		if !again || !expected || ctx.Err() != nil || !time.Now().Before(giveUp) {
 			return err
@@ -142,7 +133,7 @@ func (d *daemon) submit(ctx context.Context, req *api.SubmitRequest) (resp *api.
 	inDoubt := false // an attempt without an answer may have stored the job
 	err = d.ask(ctx, func(ctx context.Context, c *api.Client) (err error) {
 		resp, err = c.Queue.Submit(ctx, req)
-		inDoubt = inDoubt || Transient(err) || errs.Has(err, errs.Interrupted)
+		inDoubt = inDoubt || errs.Transient(err) || errs.Has(err, errs.Interrupted)
 		return err
 	})
 	if err != nil && inDoubt && !req.TestOnly {
@@ -168,7 +159,7 @@ func (d *daemon) wait(ctx context.Context, id uint64, stderr io.Writer, prefix s
 		if time.Since(began) > api.ReconnectPause { // the daemon was there, and went away meanwhile
 			away = 0
 		}
-		if !Transient(err) || ctx.Err() != nil || away >= d.patience {
+		if !errs.Transient(err) || ctx.Err() != nil || away >= d.patience {
 			return 0, false, errs.E(errs.ClassOf(err), "", "", "job %d was submitted, but waiting for it failed: %s", id, errs.Line(err)).
 				WithRemedy("unum wait %d", id)
 		}

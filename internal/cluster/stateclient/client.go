@@ -175,13 +175,7 @@ func (cl *Client) explain(c *state.Command, r state.Refusal) error {
 // Retryable reports whether a command failed for lack of an answer. Another attempt may succeed, and the command
 // may still be applied.
 func Retryable(err error) bool {
-	switch errs.ClassOf(err) {
-	case errs.NotLeader, errs.Unavailable, errs.Timeout, errs.NoQuorum, errs.Busy:
-		return true
-	case errs.IO: // whose disk fails, ends: another leads then
-		return true
-	}
-	return false
+	return errs.Transient(err) || errs.Has(err, errs.Busy) || errs.Has(err, errs.IO) // a leader whose disk fails ends, and another leads then
 }
 
 // NoResponse wraps the error of a query that the cluster state did not answer in time.

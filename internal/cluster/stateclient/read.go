@@ -83,7 +83,7 @@ func (cl *Client) Read(ctx context.Context, q Query, proof principal.Proof) (*Re
 		if _, err = cl.ep.Call(ctx, p, MethodRead, q, proof, r); err == nil {
 			return r, nil
 		}
-		if c := errs.ClassOf(err); c != errs.Unavailable && c != errs.Timeout || ctx.Err() != nil {
+		if !errs.Unanswered(err) || ctx.Err() != nil {
 			return nil, err
 		}
 	}

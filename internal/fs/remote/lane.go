@@ -105,7 +105,7 @@ func (l *lane) moved(ctx context.Context, n int, d time.Duration) {
 
 // failed reacts to an error that may mean that the link has become slower.
 func (l *lane) failed(err error) {
-	if errs.Has(err, errs.Timeout) || errs.Has(err, errs.Unavailable) {
+	if errs.Unanswered(err) {
 		l.update(func() { l.size = 0 })
 	}
 }

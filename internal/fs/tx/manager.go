@@ -146,11 +146,7 @@ func view(r pebble.Reader, v ids.Volume) meta.View {
 func (m *Manager) local(v ids.Volume) meta.View { return view(m.cfg.Host.State(), v) }
 
 func transient(err error) bool {
-	switch errs.ClassOf(err) {
-	case errs.NotLeader, errs.NoQuorum, errs.Unavailable, errs.Timeout, errs.Interrupted, errs.Busy:
-		return true
-	}
-	return false
+	return errs.Transient(err) || errs.Has(err, errs.Interrupted) || errs.Has(err, errs.Busy)
 }
 
 // errNoAnswer ends one attempt. It is transient, so that nested retries wait for the patience too.

@@ -2,7 +2,6 @@ package agent
 
 import (
 	"context"
-	"slices"
 	"sync"
 	"time"
 
@@ -80,8 +79,7 @@ func (rp *reporter) announcePatiently(ctx context.Context, awaited bool) error {
 	j := rp.j
 	for end := time.Now().Add(j.patience()); ; {
 		err := rp.announce(ctx)
-		passing := slices.Contains([]errs.Class{errs.Unavailable, errs.Timeout, errs.NoQuorum, errs.NotLeader}, errs.ClassOf(err))
-		if !passing || awaited || j.isReplica() || closed(j.doomed) || time.Now().After(end) || !clock.Sleep(ctx, announceRetry) {
+		if !errs.Transient(err) || awaited || j.isReplica() || closed(j.doomed) || time.Now().After(end) || !clock.Sleep(ctx, announceRetry) {
 			return err
 		}
 	}

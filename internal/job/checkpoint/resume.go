@@ -134,10 +134,10 @@ func (m *Service) Fits(l *proto.Launch) (e *proto.Ending, decided bool) {
 // transient reports whether a failure may not recur at another time or on another node.
 func transient(err error) bool {
 	switch errs.ClassOf(err) {
-	case errs.Unavailable, errs.Timeout, errs.NoQuorum, errs.NotLeader, errs.Stale, errs.Interrupted, errs.IO, errs.NoSpace, errs.Quota, errs.NotSupported:
+	case errs.Stale, errs.Interrupted, errs.IO, errs.NoSpace, errs.Quota, errs.NotSupported:
 		return true
 	}
-	return false
+	return errs.Transient(err)
 }
 
 // Load reads and checks the checkpoint before the job is recorded on this node. The job's directory exists.

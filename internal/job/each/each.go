@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/patience"
 	"github.com/unum-os/unum/internal/control/api"
@@ -145,7 +146,7 @@ func (s *run) connect(ctx context.Context) (c *api.Client, err error) {
 					c.Close()
 				}
 			}
-			if !jobapi.Transient(err) || time.Since(began) >= socket.Patience(socket.Path(), s.cfg.Patience) || !clock.Sleep(ctx, load.Every) {
+			if !errs.Transient(err) || time.Since(began) >= socket.Patience(socket.Path(), s.cfg.Patience) || !clock.Sleep(ctx, load.Every) {
 				return
 			}
 		}

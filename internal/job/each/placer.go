@@ -228,7 +228,7 @@ func watchLoads(ctx context.Context, c *api.Client, own patience.Choice, room fu
 		if err == nil && room != nil {
 			more, err = room(c)
 		}
-		if jobapi.Transient(err) && away < jobapi.GiveUpAfter(socket.Patience(socket.Path(), own)) {
+		if errs.Transient(err) && away < jobapi.GiveUpAfter(socket.Patience(socket.Path(), own)) {
 			away += max(load.Every, min(time.Since(asked), jobapi.NoticeAfter)) // this process may have been stopped
 			if next, derr := api.Dial(ctx, socket.Path()); derr == nil {
 				c.Close()

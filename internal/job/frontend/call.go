@@ -101,7 +101,7 @@ func (k *Call) connect(open func() error) error {
 		switch {
 		case k.ctx.Err() != nil:
 			return context.Cause(k.ctx)
-		case !jobapi.Transient(err) && !(runs && errs.Has(err, errs.Busy)), !runs && (waited >= patience || k.ask.Program.Child != nil): // a child can stay
+		case !errs.Transient(err) && !(runs && errs.Has(err, errs.Busy)), !runs && (waited >= patience || k.ask.Program.Child != nil): // a child can stay
 			return err
 		case waited >= jobapi.GiveUpAfter(patience):
 			return errs.E(errs.Unavailable, "", "", "the daemon went away and did not come back within %v, so the command is killed", waited.Truncate(time.Second))
@@ -216,7 +216,7 @@ func (k *Call) Next() (ev jobapi.Event, err error) {
 func (k *Call) certainlyUnstarted(err error) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	return jobapi.Transient(err) && k.patient && k.ask.Again == nil && k.patience() > 0
+	return errs.Transient(err) && k.patient && k.ask.Again == nil && k.patience() > 0
 }
 
 // Close gives the command up; the daemon kills it if it runs.

@@ -202,7 +202,7 @@ func (r *run) prepare(ctx context.Context, peer socket.Cred) (_ jobapi.Event, ok
 	}
 	err := h.vouch(ctx, &r.l)
 	if a.Again != nil {
-		for pause, began := RetryPauses(), clock.Awake(); jobapi.Transient(err) && clock.Awake().Sub(began) < r.patience && pause.Wait(ctx); {
+		for pause, began := RetryPauses(), clock.Awake(); errs.Transient(err) && clock.Awake().Sub(began) < r.patience && pause.Wait(ctx); {
 			err = h.vouch(ctx, &r.l)
 		}
 		if err != nil {
@@ -367,7 +367,7 @@ func (r *run) place(ctx context.Context) jobapi.Event {
 			return ev
 		}
 		last = fmt.Errorf("%s: %w", h.nodeName(node), err)
-		if unreachable = unreachable || jobapi.Transient(err); err == errUnanswered {
+		if unreachable = unreachable || errs.Transient(err); err == errUnanswered {
 			return r.hindered(last, "node "+h.nodeName(node))
 		}
 		if r.ask.On != "" && errs.Has(err, errs.Unavailable) && clock.Now().Sub(began) < proto.DialTimeout && slices.Contains(h.cfg.Members(), node) {

@@ -75,7 +75,7 @@ func (h *Home) locateOutput(ctx context.Context, id ids.Job) (jobstate.Job, erro
 // that was all of it, it fails too. It also adds what a copy has more of a job that did not end by itself.
 func (h *Home) fromCopy(ctx context.Context, rec jobstate.Job, uid uint32, has *seen, out func(fd int, data []byte) error, err error) error {
 	cut := err == nil && (rec.State == jobstate.Lost || rec.State == jobstate.Killed) // its node may have lost the end with its power
-	away := err != nil && (errs.Has(err, errs.Unavailable) || errs.Has(err, errs.Timeout) || !slices.Contains(h.cfg.Members(), rec.Node))
+	away := err != nil && (errs.Unanswered(err) || !slices.Contains(h.cfg.Members(), rec.Node))
 	if !cut && !away || rec.Node == 0 || rec.State == jobstate.Waiting {
 		return err
 	}

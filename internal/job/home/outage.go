@@ -91,7 +91,7 @@ func (h *Home) patienceOf(a *jobapi.Ask) time.Duration {
 
 // hindered fails an attempt that has certainly started nothing. If err may pass, Home.Run waits for what and retries.
 func (r *run) hindered(err error, what string) jobapi.Event {
-	if jobapi.Transient(err) {
+	if errs.Transient(err) {
 		r.awaits = what
 	}
 	return failed(err)

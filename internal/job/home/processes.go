@@ -57,7 +57,7 @@ func (h *Home) processesOf(ctx context.Context, req proto.ProcessesReq, known *j
 		ctx, cancel := context.WithTimeout(ctx, processesLimit)
 		defer cancel()
 		_, err := h.cfg.RPC.Call(ctx, rec.Node, proto.MethodProcesses, req, nil, &a.list)
-		if errs.Has(err, errs.Unavailable) || errs.Has(err, errs.Timeout) {
+		if errs.Unanswered(err) {
 			if err = h.errUnresponsive(rec.Node); req.Signal != nil && *req.Signal != 0 {
 				return errs.E(errs.Unavailable, "", "", "%s; the signal may or may not have arrived", errs.Line(err))
 			}

@@ -209,7 +209,7 @@ func (h *Home) kill(ctx context.Context, rec jobstate.Job, signal int, uid uint3
 		return h.killOutOfReach(ctx, rec, syscall.Signal(signal), uid)
 	}
 	_, err := h.cfg.RPC.Call(ctx, rec.Node, proto.MethodKill, proto.KillReq{Job: id, Signal: signal, UID: uid}, nil, nil)
-	if signal == 0 && (errs.Has(err, errs.Unavailable) || errs.Has(err, errs.Timeout)) { // a probe's error must not mention a kill
+	if signal == 0 && errs.Unanswered(err) { // a probe's error must not mention a kill
 		return errs.E(errs.ClassOf(err), "", "", "node %v is unresponsive", rec.Node)
 	}
 	return errs.Wrap(err, "", "")

@@ -1,10 +1,6 @@
 package jobapi
 
-import (
-	"time"
-
-	"github.com/unum-os/unum/internal/base/errs"
-)
+import "time"
 
 const (
 	// NoticeAfter is how long a command waits for an outage to pass before it says so.
@@ -22,11 +18,6 @@ func Lease(patience time.Duration) time.Duration { return max(MinLease, patience
 // the rates of the two clocks differ by 0.1%.
 func GiveUpAfter(patience time.Duration) time.Duration {
 	return Lease(patience) + LeaseMargin + patience/1000
-}
-
-// Transient reports whether err may pass with an outage.
-func Transient(err error) bool {
-	return errs.Has(err, errs.Unavailable) || errs.Has(err, errs.NoQuorum) || errs.Has(err, errs.Timeout)
 }
 
 // Status is news about the contact with a command, for a caller that has set Ask.Patient. At most one field is set.

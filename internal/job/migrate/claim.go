@@ -53,11 +53,7 @@ func (m *Service) hasJob(ctx context.Context, n ids.Node, id ids.Job) error {
 
 // temporary reports whether an operation that has failed with err may succeed after an outage.
 func temporary(err error) bool {
-	switch errs.ClassOf(err) {
-	case errs.Unavailable, errs.Timeout, errs.NoQuorum, errs.NotLeader:
-		return true
-	}
-	return errors.Is(err, context.DeadlineExceeded)
+	return errs.Transient(err) || errors.Is(err, context.DeadlineExceeded)
 }
 
 // transferOwnership hands a yielded job to the target, and returns when the job runs there. limit bounds the wait for the

@@ -70,7 +70,7 @@ func (a *attached) run(ctx context.Context) (ev jobapi.Event, err error) {
 	if a.ask.Again != nil && a.patience() > 0 && !a.c.leavesCommand(ctx) {
 		a.abandon(context.WithoutCancel(ctx))
 	}
-	if !errors.As(err, new(notSent)) && jobapi.Transient(err) && (a.ask.Again != nil || !a.ask.Patient) {
+	if !errors.As(err, new(notSent)) && errs.Transient(err) && (a.ask.Again != nil || !a.ask.Patient) {
 		err = errs.E(errs.Unavailable, "", "", "%s: whether the command ended is unknown; if it still runs, it is killed", errs.Line(err)).
 			WithRemedy("unum run --detach or unum submit, for jobs that outlast a connection")
 	}
@@ -79,7 +79,7 @@ func (a *attached) run(ctx context.Context) (ev jobapi.Event, err error) {
 
 // waits reports whether another request follows one that has failed.
 func (a *attached) waits(err error) bool {
-	what, limit, passes := "a server node", a.patience(), jobapi.Transient(err)
+	what, limit, passes := "a server node", a.patience(), errs.Transient(err)
 	if at := a.ask.Again; at != nil && limit > 0 {
 		home := ids.Node(at.Home)
 		what, limit = "node "+home.String(), jobapi.GiveUpAfter(limit)+homeLag

@@ -84,7 +84,7 @@ func (au *Authority) ServeJoin(ctx context.Context, remote net.Addr, req []byte)
 		if _, err = au.cfg.RPC.Call(ctx, p, MethodJoin, q, nil, &r); err == nil {
 			return wire.Marshal(r)
 		}
-		if !errs.Has(err, errs.Unavailable) && !errs.Has(err, errs.Timeout) {
+		if !errs.Unanswered(err) {
 			return nil, err
 		}
 	}

@@ -85,7 +85,7 @@ func (a *stateAPI) Watch(req *api.WatchRequest, s grpc.ServerStreamingServer[api
 		cctx, cancel := context.WithTimeout(ctx, 2*stateclient.MaxWait)
 		r, err := a.cfg.Callers.Read(cctx, stateclient.Query{Changes: &stateclient.PageQuery{After: at}})
 		cancel()
-		if c := errs.ClassOf(err); err != nil && (c == errs.Unavailable || c == errs.Timeout) {
+		if errs.Unanswered(err) {
 			clock.Sleep(ctx, watchRetry) // the stream goes on where it was
 			continue
 		}

@@ -110,7 +110,7 @@ func (ce *census) askWith(ctx context.Context, q censusQuery, names []ids.BlockN
 			wg.Go(func() {
 				var got []holdings
 				space, err := false, failed[n]
-				if !unanswered(err) {
+				if !errs.Unanswered(err) {
 					got, space, err = ce.piecesOn(ctx, n, q, pick(names, is))
 				}
 				err = errs.Wrap(err, "ask", n.String())

@@ -232,7 +232,7 @@ func (rd *reader) findOnce(ctx context.Context, name ids.BlockName, buf *[ids.Ma
 			if r.err != nil {
 				failures = append(failures, r.err)
 				silent = silent || (!own || rd.local.mayHave(name)) && !errs.Has(r.err, errs.NotFound) && !errs.Has(r.err, errs.Corrupt)
-				if asked < len(nodes) && unanswered(r.err) {
+				if asked < len(nodes) && errs.Unanswered(r.err) {
 					again.start(ctx, r.node)
 				}
 				if due > 0 && asked >= likelyHolders && len(shards) == 0 {

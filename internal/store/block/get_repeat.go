@@ -59,12 +59,8 @@ func (r *repeater) ask(ctx context.Context, n ids.Node) {
 		if err == nil {
 			r.results <- getResult{node: n, data: data, shards: shards, repeated: true}
 		}
-		if !unanswered(err) {
+		if !errs.Unanswered(err) {
 			return
 		}
 	}
-}
-
-func unanswered(err error) bool {
-	return errs.Has(err, errs.Unavailable) || errs.Has(err, errs.Timeout)
 }

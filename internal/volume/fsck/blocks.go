@@ -268,7 +268,7 @@ func (c *check) note(d *suspect, now answers, files map[fileID]*damagedFile, don
 		if !now.exists() {
 			if now.unsure != nil || len(c.missed()) > 0 {
 				f.unsure += uint64(u.Len)
-				if !errs.Has(now.unsure, errs.Unavailable) && !errs.Has(now.unsure, errs.Timeout) {
+				if !errs.Unanswered(now.unsure) {
 					f.refused = cmp.Or(f.refused, now.unsure)
 				}
 				continue

@@ -50,28 +50,17 @@ func (p *Policy) Uninterruptible(ctx context.Context, req vfs.Request) (context.
 // Retry repeats f for the patience while it fails because nodes do not respond. Without patience it calls f once.
 func (p *Policy) Retry(ctx context.Context, f func() error) error {
 	err := f()
-	if !unresponsive(err) {
+	if !errs.Transient(err) {
 		return err
 	}
 	wait, cancel := p.Bounded(ctx)
 	defer cancel()
-	for delay := backoff.New(retryFirst, retryMost); unresponsive(err) && p.patience() > 0; err = f() {
+	for delay := backoff.New(retryFirst, retryMost); errs.Transient(err) && p.patience() > 0; err = f() {
 		if delay.Wait(wait); wait.Err() != nil {
 			return Err(wait, err.Error())
 		}
 	}
 	return err
-}
-
-func unresponsive(err error) bool {
-	if err == nil {
-		return false
-	}
-	switch errs.ClassOf(err) {
-	case errs.NotLeader, errs.Unavailable, errs.Timeout, errs.NoQuorum:
-		return true
-	}
-	return false
 }
 
 // expired reports whether the operation ends after it has waited for so long.

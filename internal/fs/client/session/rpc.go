@@ -27,11 +27,7 @@ const (
 
 // Retryable reports whether another attempt, possibly at another node, may succeed.
 func Retryable(err error) bool {
-	switch errs.ClassOf(err) {
-	case errs.NotLeader, errs.Unavailable, errs.Timeout, errs.NoQuorum, errs.Busy:
-		return true
-	}
-	return false
+	return errs.Transient(err) || errs.Has(err, errs.Busy)
 }
 
 // Caller returns the header of a request under st.
