@@ -12,9 +12,10 @@ import (
 	"io"
 	"os"
 	"path"
-	"slices"
 	"strings"
 
+	"github.com/google/go-containerregistry/pkg/v1/tarball"
+	"github.com/google/go-containerregistry/pkg/v1/types"
 	"github.com/opencontainers/go-digest"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
@@ -44,8 +45,8 @@ type catalogue struct {
 	tar        *io.SectionReader
 	compressed bool
 	members    map[string]member
-	saved      []saved // what dockerFile says, if it is docker's
-	visits     int     // of indexes and manifests
+	saved      tarball.Manifest // what dockerFile says, if it is docker's
+	visits     int              // of indexes and manifests
 }
 
 // A member is a file in a tar, or a link to one.
@@ -58,13 +59,6 @@ type member struct {
 type layer struct {
 	name    string
 	content *io.SectionReader
-}
-
-// saved is an image as docker save lists it.
-type saved struct {
-	Config   string
-	Layers   []string
-	RepoTags []string
 }
 
 // A manifest is an image's manifest, or an index if it has no Config. The media type need not say which.
@@ -343,7 +337,7 @@ func (c *catalogue) searchIndex(ctx context.Context, ch *choice, list []v1.Descr
 	for _, d := range list {
 		platform := *cmp.Or(d.Platform, &v1.Platform{})
 		// The blobs of other platforms need not be there.
-		if !ch.suits(platform) || !isOneOf(d.MediaType, "image.index.v1", "image.manifest.v1", "manifest.list.v2", "distribution.manifest.v2") {
+		if kind := types.MediaType(d.MediaType); !ch.suits(platform) || kind != "" && !kind.IsIndex() && !kind.IsImage() {
 			continue
 		}
 		if c.visits++; c.visits > maxManifests {
@@ -362,18 +356,15 @@ func (c *catalogue) searchIndex(ctx context.Context, ch *choice, list []v1.Descr
 			}
 			continue
 		}
-		if !isOneOf(m.Config.MediaType, "image.config.v1", "container.image.v1") || c.lacks(ch, m.Config) {
+		if !m.isImage() || c.lacks(ch, m.Config) {
 			continue
 		}
 		var conf configuration
 		if err := c.decodeBlob(ctx, m.Config, &conf); err != nil {
 			return err
 		}
-		if err := countLayers(len(m.Layers)); err != nil {
+		if err := conf.checkLayers(len(m.Layers)); err != nil {
 			return err
-		}
-		if n := len(conf.RootFS.DiffIDs); n > len(m.Layers) {
-			return refuse(errs.Corrupt, "the image has %d layers but %d layer digests", len(m.Layers), n)
 		}
 		if ch.suits(conf.Platform) && !c.lacks(ch, m.Layers...) {
 			ch.offer(m.Config.Digest, cmp.Or(platform.Variant, conf.Variant), &conf, func() ([]layer, error) { return c.blobLayers(ctx, m.Layers) })
@@ -382,16 +373,23 @@ func (c *catalogue) searchIndex(ctx context.Context, ch *choice, list []v1.Descr
 	return nil
 }
 
-// isOneOf reports whether a media type is of one of these kinds, or not said.
-func isOneOf(mediaType string, kinds ...string) bool {
-	return mediaType == "" || slices.ContainsFunc(kinds, func(k string) bool { return strings.HasSuffix(mediaType, "."+k+"+json") })
+// isImage tells a container image from another artefact, such as a signature or a chart. The media type may be missing.
+func (m *manifest) isImage() bool {
+	return m.Config.MediaType == "" || types.MediaType(m.Config.MediaType).IsConfig()
 }
 
-func countLayers(n int) error {
+// checkLayers refuses an image with n layers if that is too many, or fewer than its configuration names.
+func (c *configuration) checkLayers(n int) error {
 	if n > maxLayers {
 		return refuse(errs.TooLarge, "the image has more than %d layers", maxLayers)
+	} else if len(c.RootFS.DiffIDs) > n {
+		return c.wrongLayerCount(n)
 	}
 	return nil
+}
+
+func (c *configuration) wrongLayerCount(n int) error {
+	return refuse(errs.Corrupt, "the image has %d layers but %d layer digests", n, len(c.RootFS.DiffIDs))
 }
 
 func (c *catalogue) blobLayers(ctx context.Context, list []v1.Descriptor) (layers []layer, err error) {
@@ -406,7 +404,7 @@ func (c *catalogue) blobLayers(ctx context.Context, list []v1.Descriptor) (layer
 }
 
 // searchSaved reads the form that docker save had before it took OCI's, and podman has.
-func (c *catalogue) searchSaved(ctx context.Context, ch *choice, list []saved) error {
+func (c *catalogue) searchSaved(ctx context.Context, ch *choice, list tarball.Manifest) error {
 	if len(list) > maxManifests {
 		return refuse(errs.TooLarge, "the archive has more than %d manifests", maxManifests)
 	}
@@ -426,11 +424,11 @@ func (c *catalogue) searchSaved(ctx context.Context, ch *choice, list []saved) e
 		if err := decode(f, s.Config, &conf); err != nil {
 			return err
 		}
-		if err := countLayers(len(s.Layers)); err != nil {
+		if err := conf.checkLayers(len(s.Layers)); err != nil {
 			return err
 		}
 		if len(conf.RootFS.DiffIDs) != len(s.Layers) {
-			return refuse(errs.Corrupt, "the image has %d layers but %d layer digests", len(s.Layers), len(conf.RootFS.DiffIDs))
+			return conf.wrongLayerCount(len(s.Layers))
 		}
 		if ch.suits(conf.Platform) {
 			id, err := digest.FromReader(reading(ctx, f))

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/google/go-containerregistry/pkg/v1/tarball"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -155,7 +156,7 @@ func (c *catalogue) allImages(ctx context.Context, processor string) (images []*
 	}
 	if c.isSaved() {
 		for _, s := range c.saved {
-			if err := add(s.RepoTags, func(ch *choice) error { return c.searchSaved(ctx, ch, []saved{s}) }); err != nil {
+			if err := add(s.RepoTags, func(ch *choice) error { return c.searchSaved(ctx, ch, tarball.Manifest{s}) }); err != nil {
 				return nil, nil, err
 			}
 		}
@@ -196,7 +197,7 @@ func layoutName(d v1.Descriptor) string {
 func (im *image) verifyID(ctx context.Context) error {
 	want := im.conf.RootFS.DiffIDs
 	if len(want) != len(im.layers) {
-		return refuse(errs.Corrupt, "the image has %d layers but %d layer digests", len(im.layers), len(want))
+		return im.conf.wrongLayerCount(len(im.layers))
 	} else if im.id.Algorithm() != "sha256" {
 		return refuse(errs.NotSupported, "the image's ID is not a SHA-256 digest")
 	}

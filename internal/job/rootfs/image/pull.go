@@ -194,7 +194,7 @@ func (ch *choice) unsuitable() error {
 // configuration fetches and checks that of a manifest.
 func (p *pull) configuration(ctx context.Context, m *manifest) (c configuration, err error) {
 	ch := &choice{processor: p.processor, others: map[string]bool{}}
-	if !isOneOf(m.Config.MediaType, "image.config.v1", "container.image.v1") {
+	if !m.isImage() {
 		return c, ch.unsuitable()
 	}
 	var b bytes.Buffer
@@ -207,10 +207,7 @@ func (p *pull) configuration(ctx context.Context, m *manifest) (c configuration,
 	if !ch.suits(c.Platform) {
 		return c, ch.unsuitable()
 	}
-	if n := len(c.RootFS.DiffIDs); n > len(m.Layers) {
-		return c, refuse(errs.Corrupt, "the image has %d layers but %d layer digests", len(m.Layers), n)
-	}
-	return c, cmp.Or(countLayers(len(m.Layers)), checkEnv(c.Config.Env))
+	return c, cmp.Or(c.checkLayers(len(m.Layers)), checkEnv(c.Config.Env))
 }
 
 // unpack downloads an image into a work directory.
