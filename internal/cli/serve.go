@@ -18,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/job/jobdir"
 	"github.com/unum-os/unum/internal/node"
 	"github.com/unum-os/unum/internal/node/upgrade"
 	"github.com/unum-os/unum/internal/sys/daemon"
@@ -128,6 +129,10 @@ func windDown(ctx, run context.Context, n *node.Node, log *slog.Logger, replace 
 // one. A person reads news, if there is any, when the node is healthy.
 func serve(ctx context.Context, c node.Config, super daemon.Notifier, news string) error {
 	daemon.ReapInherited()
+	if err := jobdir.RefuseOldShims(c.Dir); err != nil { // before the mount is taken over, so that the previous release can be put back
+		c.DiskKey.Forget()
+		return err
+	}
 	next := &relauncher{log: c.Log, exe: c.Exe, asked: notify.NewSignal()}
 	c.JobsGroup, c.Restart = daemon.JobsGroup(ctx), next.ask
 	n, err := node.Open(c)

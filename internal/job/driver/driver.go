@@ -185,7 +185,6 @@ type Handle struct {
 	PID, Program      int           // the sandbox and the program, in the daemon's namespace; 0: unknown
 	Born, ProgramBorn uint64        // their start times; 0: unknown, or in an earlier boot
 	PastCPU           time.Duration // CPU time of the sandbox that is not the job's
-	ReadsLeaseLock    bool          // a lock can renew the task's lease; a sandbox of release 0.4 reads only a file
 }
 
 // Freezable is a Task that offers more control over the freeze at the end of a lease.

@@ -55,7 +55,7 @@ type Meta struct {
 	Guest bool `cbor:"15,keyasint,omitempty"`
 	// Expired says that the job was told to end for its time limit, so its exit status does not count.
 	Expired bool `cbor:"16,keyasint,omitempty"`
-	// ReadsLeaseLock is that of driver.Handle.
+	// ReadsLeaseLock is set for every shim of release 0.5 or later; see OldShims. A daemon of 0.5 needs it to use shim.LockLease.
 	ReadsLeaseLock bool `cbor:"17,keyasint,omitempty"`
 	// Driver is that of proto.Launch.
 	Driver string `cbor:"50,keyasint,omitempty"`
@@ -102,7 +102,7 @@ func Write(dir string, mt Meta) error {
 
 // Handle returns what identifies the job's task to its driver.
 func (mt *Meta) Handle() driver.Handle {
-	h := driver.Handle{PID: mt.Shim, Program: mt.PGID, PastCPU: time.Duration(mt.Past), ReadsLeaseLock: mt.ReadsLeaseLock}
+	h := driver.Handle{PID: mt.Shim, Program: mt.PGID, PastCPU: time.Duration(mt.Past)}
 	if mt.Boot == clock.BootID() {
 		h.Born, h.ProgramBorn = mt.Born, mt.Since
 	}
@@ -112,5 +112,5 @@ func (mt *Meta) Handle() driver.Handle {
 // SetHandle is the inverse of Handle.
 func (mt *Meta) SetHandle(h driver.Handle) {
 	mt.Shim, mt.Born, mt.PGID, mt.Since, mt.Past, mt.Boot = h.PID, h.Born, h.Program, h.ProgramBorn, int64(h.PastCPU), clock.BootID()
-	mt.ReadsLeaseLock = h.ReadsLeaseLock
+	mt.ReadsLeaseLock = true
 }

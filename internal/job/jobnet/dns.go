@@ -29,8 +29,7 @@ const (
 	queryTimeout = 10 * time.Second // for a query over UDP, or a TCP connection
 )
 
-// relayPort is where the relay listens, so that the job can serve port 53 itself. Release 0.4 uses the next port, and would
-// fail to adopt the job if the sockets that are kept for the next daemon had that one.
+// relayPort is where the relay listens, so that the job can serve port 53 itself.
 const relayPort = 65052
 
 // relay answers DNS on a namespace's loopback: for the node's name servers at such addresses, like systemd-resolved,

@@ -62,7 +62,7 @@ func removeFirewall() error {
 // ensureFirewall installs nodeTable unless it exists.
 func ensureFirewall() error {
 	c := new(nftables.Conn)
-	if _, err := c.ListChain(nodeTable, "segment-size"); err == nil { // the table of release 0.3 lacks it
+	if _, err := c.ListChain(nodeTable, "segment-size"); err == nil {
 		return nil
 	}
 	clearTable(c, nodeTable)

@@ -48,7 +48,7 @@ func localRoute(to netip.Prefix, table int) *netlink.Route {
 }
 
 // steer keeps the traffic between a private network's job and the daemon inside the namespace, in which it must be
-// called. It can be repeated, and so completes the networks of an earlier release.
+// called. It can be repeated.
 func (n *Network) steer() error {
 	keepLocal := func(family int, all netip.Addr) error {
 		rule := lookupRule()

@@ -183,9 +183,6 @@ func (d *Dump) Look(ctx context.Context) (*Proposal, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := d.checkTerminals(holds); err != nil {
-		return nil, err
-	}
 	if _, err := d.scratch(holds).Size(); err != nil {
 		return nil, err
 	}

@@ -275,9 +275,6 @@ func (h *Handover) Recover(ctx context.Context) {
 	}
 	door, _, err := task.Connect()
 	for ; err != nil; door, _, err = task.Connect() {
-		if err == shim.ErrNoDoor {
-			return
-		}
 		select {
 		case <-time.After(connectAgain):
 		case <-task.Done():

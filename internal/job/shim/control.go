@@ -41,7 +41,7 @@ type Order struct {
 
 	Drain []jobapi.Pty `cbor:"11,keyasint,omitempty"` // after Dump, when the processes are frozen: put what is queued in these beside the images
 
-	LocalUse bool `cbor:"160,keyasint,omitempty"` // at any time; a shim of release 0.4 refuses it
+	LocalUse bool `cbor:"160,keyasint,omitempty"` // at any time
 
 	// Where it arrives.
 	Restore *Tool `cbor:"6,keyasint,omitempty"`
@@ -102,7 +102,7 @@ type Greeting struct {
 	Pipes   [ringbuf.Streams]uint64 `cbor:"5,keyasint"`           // the inodes of those that are pipes
 	Temp    []byte                  `cbor:"6,keyasint,omitempty"` // the program's TMPDIR
 	Yielded bool                    `cbor:"7,keyasint,omitempty"` // an earlier daemon has left it in doubt
-	Drains  bool                    `cbor:"8,keyasint,omitempty"` // it knows Order.Drain, unlike a shim of release 0502f17
+	Drains  bool                    `cbor:"8,keyasint,omitempty"` // always set: a daemon of 0.5 sends Order.Drain only then
 }
 
 // Answer is that to an Order.
@@ -136,9 +136,6 @@ func NewDoor() ([]*os.File, error) {
 	return []*os.File{os.NewFile(uintptr(pair[0]), "door"), os.NewFile(uintptr(pair[1]), "door")}, nil
 }
 
-// ErrNoDoor says that a shim is of a release that moved nothing.
-var ErrNoDoor = errs.E(errs.NotSupported, "", "", "the job was started by an older version of Unum")
-
 func isDoor(fd int) bool {
 	kind, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE)
 	return err == nil && kind == unix.SOCK_SEQPACKET
@@ -147,14 +144,9 @@ func isDoor(fd int) bool {
 // atDoor calls f with the outer end of a shim's door.
 func atDoor(shim *os.Process, f func(fd int) error) (err error) {
 	if gone := shim.WithHandle(func(pidfd uintptr) {
-		fd := -1
+		var fd int
 		if fd, err = unix.PidfdGetfd(int(pidfd), outerFD, 0); err == nil {
 			defer unix.Close(fd)
-		}
-		switch {
-		case err == unix.EBADF, err == nil && !isDoor(fd):
-			err = ErrNoDoor
-		case err == nil:
 			err = f(fd)
 		}
 	}); gone != nil {
@@ -162,9 +154,6 @@ func atDoor(shim *os.Process, f func(fd int) error) (err error) {
 	}
 	return err
 }
-
-// HasDoor reports whether a shim has one, or has ended.
-func HasDoor(shim *os.Process) bool { return atDoor(shim, func(int) error { return nil }) != ErrNoDoor }
 
 // Knock sends theirs through the door of a shim, and closes it. mine is its other end, and is
 // the Door's, or closed.
@@ -189,10 +178,7 @@ var errEnded = errs.E(errs.NotFound, "", "", "the job has ended")
 
 // unheard says what it means for the job that its shim was not heard.
 func unheard(err error) error {
-	switch {
-	case err == ErrNoDoor:
-		return err
-	case errors.Is(err, os.ErrDeadlineExceeded): // somebody may have frozen its control group
+	if errors.Is(err, os.ErrDeadlineExceeded) { // somebody may have frozen its control group
 		return errs.E(errs.Timeout, "", "", "the job's shim has not answered for %v", answerLimit)
 	}
 	return errEnded

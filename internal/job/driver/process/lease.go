@@ -64,7 +64,7 @@ const leaseWriteWait = 200 * time.Millisecond
 
 // Renew uses the job's directory, because the link has ended with the earlier daemon. The lock works while the disk is
 // stalled. The job would otherwise freeze on a node that keeps its session, and no other node would take it over.
-// The file outlives this daemon, and is all that a shim of release 0.4 reads.
+// The file outlives this daemon, which the lock does not.
 func (r *recovered) Renew(until clock.Instant) error {
 	r.prepareThaw(r.extend(0))
 	end := r.extend(until)

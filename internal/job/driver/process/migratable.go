@@ -20,11 +20,8 @@ func (t *task) Locate() (inspect.Job, error) {
 	t.mu.Lock()
 	proc, program := t.proc, t.program
 	t.mu.Unlock()
-	switch {
-	case proc == nil:
+	if proc == nil {
 		return inspect.Job{}, errEnded
-	case !shim.HasDoor(proc):
-		return inspect.Job{}, shim.ErrNoDoor
 	}
 	return inspect.Job{Shim: proc.Pid, Program: program, Tree: t.d.cfg.Mount}, nil
 }

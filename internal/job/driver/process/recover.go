@@ -30,7 +30,7 @@ type recovered struct {
 	handle driver.Handle
 	pidfd  int // of the shim, if it was alive; Wait closes it
 
-	leaseDir     *os.File    // the job's directory, for shim.LockLease; nil if only the file can renew the lease; Wait closes it
+	leaseDir     *os.File    // the job's directory, for shim.LockLease; nil if it cannot be opened; Wait closes it
 	writingLease atomic.Bool // a write of the lease file has not returned
 }
 
@@ -66,18 +66,9 @@ func (d *Driver) Recover(id ids.Job, dir string, h driver.Handle) (driver.Task, 
 		h.Program = 0 // the PID may have been reused
 	} else {
 		t.recoverBinding(h.PID)
-		if h.ReadsLeaseLock {
-			leaseDir, _ = os.Open(dir) // without it, Renew has only the file
-		}
+		leaseDir, _ = os.Open(dir) // without it, Renew has only the file
 	}
 	return &recovered{task: t, handle: h, pidfd: pidfd, leaseDir: leaseDir}, t.proc != nil
-}
-
-// Handle describes the adopted shim, which may belong to another release than this daemon.
-func (r *recovered) Handle() driver.Handle {
-	h := r.task.Handle()
-	h.ReadsLeaseLock = r.handle.ReadsLeaseLock
-	return h
 }
 
 func (r *recovered) Signal(tell jobapi.Tell) error {

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"slices"
-	"strings"
 
 	"github.com/unum-os/unum/internal/job/shim"
 	"github.com/unum-os/unum/internal/job/spread"
@@ -48,7 +47,7 @@ func Shims(key, value string) map[int]uint64 {
 }
 
 // eachShim calls f for the shims with this process's root and mount namespace whose variable key
-// has the value. Shims of earlier releases have no variables, and always match.
+// has the value.
 func eachShim(key, value string, f func(*os.Process)) {
 	here := procinfo.Namespace(os.Getpid(), "mnt")
 	ownRoot, _ := os.Stat("/")
@@ -61,9 +60,8 @@ func eachShim(key, value string, f func(*os.Process)) {
 		if err != nil {
 			continue
 		}
-		other := slices.ContainsFunc(procinfo.Environ(pid), func(v string) bool { return strings.HasPrefix(v, key+"=") && v != key+"="+value })
 		root, err := os.Stat(fmt.Sprintf("/proc/%d/root", pid))
-		if err == nil && os.SameFile(root, ownRoot) && procinfo.Namespace(pid, "mnt") == here && !other {
+		if err == nil && os.SameFile(root, ownRoot) && procinfo.Namespace(pid, "mnt") == here && slices.Contains(procinfo.Environ(pid), key+"="+value) {
 			f(p)
 		}
 		p.Release()

@@ -430,7 +430,7 @@ func (t *task) Handle() driver.Handle {
 	if t.dir == "" || proc == nil {
 		return h
 	}
-	h.PID, h.Born, h.ReadsLeaseLock = proc.Pid, born(proc.Pid), true
+	h.PID, h.Born = proc.Pid, born(proc.Pid)
 	if pid := t.firstPID(); pid != 0 {
 		h.Program, h.ProgramBorn = pid, born(pid)
 	}

@@ -103,9 +103,7 @@ func (t *task) Screen(ctx context.Context) (net.Conn, error) {
 	switch err := t.call(ctx, "query-vnc-servers", nil, &servers); {
 	case err != nil:
 		return nil, err
-	case len(servers) == 0:
-		return nil, errs.E(errs.NotSupported, "", "", "an earlier release has started the guest, so it has no screen until it moves or starts again")
-	case len(servers[0].Clients) >= maxViewers:
+	case len(servers) > 0 && len(servers[0].Clients) >= maxViewers:
 		return nil, errs.E(errs.Busy, "", "", "the screen already has %d viewers", maxViewers)
 	}
 	name := "screen" + rand.Text()

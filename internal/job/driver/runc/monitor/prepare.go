@@ -192,8 +192,6 @@ func (p *preparation) addNameFiles() error {
 			if err := cmp.Or(os.WriteFile(file, []byte(text), 0o600), os.Chown(file, int(uid), int(gid)), unix.Chmod(file, 0o644)); err != nil {
 				return err
 			}
-		} else if _, err := os.Stat(file); err != nil { // an earlier release has started that container
-			return fmt.Errorf("the container whose network it shares offers no %s; restart that service", name)
 		}
 		if err := cmp.Or(os.WriteFile(staged, nil, 0o600), unix.Mount(file, staged, "", unix.MS_BIND, "")); err != nil {
 			return &fs.PathError{Op: "mount", Path: "/etc/" + name, Err: err}
