@@ -7,7 +7,6 @@ import (
 
 	"github.com/unum-os/unum/internal/auth/idmap"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/fs/fusefs"
@@ -155,7 +154,6 @@ func (c *clientParts) openRelay() {
 	c.relay = relay.NewClient(relay.ClientConfig{
 		Self: c.id, Dial: c.ep.Dial, Homes: c.homes, Login: c.callers.Principal, BeforeJob: c.beforeJob,
 		Patience: c.catalog.Patience, IsMember: func(p ids.Node) bool { return slices.Contains(c.catalog.StorageNodes(), p) },
-		CheckMovable: func() error { return c.catalog.Version().Require(clusterversion.MovableJobs) },
 	})
 	c.relay.Register(c.ctl, c.calls)
 }

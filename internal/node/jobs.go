@@ -11,7 +11,6 @@ import (
 	"github.com/unum-os/unum/internal/auth/idmap"
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/events"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/restarts"
@@ -105,7 +104,7 @@ func (j *jobParts) open(above jobHooks) (err error) {
 		Secure: j.files.Secure, Session: f.tree.Until, Gone: j.sessionless, Stores: j.tracker.LiveStores, Numbers: dispatch.PIDs{State: j.state, Members: j.catalog.Members},
 		Published:  j.files.Published,
 		MountState: &agent.MountState{Inherited: f.kept.Inherited(), Died: f.kept.Lost != 0, Up: j.mount.mounted.Load},
-		Tree:       j.files, Mount: cfg.Mount, Shelf: shelf, Views: j.mount.views, Version: j.catalog.Version, Reach: cfg.holdMigration(), People: jobPeople{f.people}})
+		Tree:       j.files, Mount: cfg.Mount, Shelf: shelf, Views: j.mount.views, Reach: cfg.holdMigration(), People: jobPeople{f.people}})
 	if err != nil {
 		return err
 	}
@@ -177,16 +176,11 @@ func (j *jobParts) openHome(shelf *checkpoint.Store, above jobHooks) {
 		Resolve: j.catalog.ByName, Members: j.tracker.Running, Host: j.catalog.Hostname, Explain: dispatch.Explain, Shelf: shelf, Sockets: j.mount.sockets,
 		Here: j.manager.LocalJobs(), Outages: j.judge, Clock: cfg.Clock, People: jobPeople{f.people}, Admit: j.registry.Admit, Patience: j.catalog.Patience, Degraded: j.lacksLoads,
 		Crowding: above.crowding, Held: above.held, Uptime: j.uptimeOf,
-		Version: func() clusterversion.Version {
-			version, _ := j.state.View().Version() // after an error it has no features
-			return version
-		},
 		KeepRoom: func(ctx context.Context, job ids.Job, to ids.Node) (func(error), error) {
 			return j.queue.KeepRoom(ctx, job, to)
 		},
-		CheckMovable: func(ctx context.Context) error { return j.queue.CheckMovable(ctx, true) },
-		NoRoom:       func(ctx context.Context, job ids.Job) []ids.Node { return j.queue.NoRoom(ctx, job) },
-		RunsJobs:     func(p ids.Node) bool { return p == j.id || j.catalog.Known()[p].Role == state.RoleStore }})
+		NoRoom:   func(ctx context.Context, job ids.Job) []ids.Node { return j.queue.NoRoom(ctx, job) },
+		RunsJobs: func(p ids.Node) bool { return p == j.id || j.catalog.Known()[p].Role == state.RoleStore }})
 	j.judge.Home = j.home
 	j.home.Register(j.ctl)
 }

@@ -8,7 +8,7 @@ import (
 )
 
 // Kept completes the Root of a job that an automatic move has taken from its first node, which is Root.Node. The job
-// sees all of that node's files except those in /dev, /proc, /run and /sys. It needs clusterversion.KeptFiles.
+// sees all of that node's files except those in /dev, /proc, /run and /sys.
 type Kept struct {
 	// Boot identifies the first node's boot. A reboot empties /tmp and loses unsynced writes, so the job must not outlive it.
 	Boot uint64 `cbor:"1,keyasint"`

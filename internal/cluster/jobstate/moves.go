@@ -9,8 +9,8 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 )
 
-// Movable is the user's choice whether Unum may migrate a job automatically. Any value but the zero one, which leaves
-// that to the cluster's settings, needs clusterversion.MovableJobs.
+// Movable is the user's choice whether Unum may migrate a job automatically. The zero value leaves that to the
+// cluster's settings.
 type Movable uint8
 
 // The choices.

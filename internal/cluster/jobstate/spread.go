@@ -27,7 +27,7 @@ const (
 	StayAllocationFull
 	StayTooMany
 	StayRefused
-	StayOldCluster
+	_ // reserved
 	StayOwnOutput
 )
 
@@ -47,13 +47,12 @@ var stayReasons = [...]string{
 	StayAllocationFull: "the job's allocation had no free CPU on another node",
 	StayTooMany:        "the job had reached its limit of children on other nodes",
 	StayRefused:        "no other node could start them",
-	StayOldCluster:     "the cluster's upgrade is not finalized; see unum upgrade",
 	StayOwnOutput:      "they name the file that receives their own output",
 }
 
 // String returns a clause about several invocations.
 func (r StayReason) String() string {
-	if int(r) < len(stayReasons) && r != 0 {
+	if int(r) < len(stayReasons) && stayReasons[r] != "" {
 		return stayReasons[r]
 	}
 	return fmt.Sprintf("of reason %d", uint8(r))

@@ -40,7 +40,7 @@ type Partition struct {
 	MaxNodes    uint32  `cbor:"9,keyasint,omitempty"`
 	Groups      []Party `cbor:"10,keyasint,omitempty"` // empty: everybody may submit
 
-	// Movable allows automatic moves of those of its jobs whose users have not chosen. It needs clusterversion.MovableJobs.
+	// Movable allows automatic moves of those of its jobs whose users have not chosen.
 	Movable bool `cbor:"11,keyasint,omitempty"`
 }
 

@@ -26,7 +26,7 @@ import (
 func (m *Manager) newMigration() {
 	cfg := &m.cfg
 	m.moves = migrate.New(migrate.Config{Self: cfg.Self, Node: jobTable{m}, RPC: cfg.RPC, Registry: cfg.Registry, People: cfg.People, Log: cfg.Log, Clock: cfg.Clock,
-		Dir: cfg.Dir, Tree: cfg.Tree, Mount: cfg.Mount, Undo: cfg.Shelf, ViewsDir: cfg.Views.Dir(), Version: cfg.Version, Accept: cfg.Accept, OtherRoots: m.supportsRemoteRoots(), ScratchTag: cfg.scratchTag(), GiveUp: m.late, Reach: cfg.Reach})
+		Dir: cfg.Dir, Tree: cfg.Tree, Mount: cfg.Mount, Undo: cfg.Shelf, ViewsDir: cfg.Views.Dir(), Accept: cfg.Accept, OtherRoots: m.supportsRemoteRoots(), ScratchTag: cfg.scratchTag(), GiveUp: m.late, Reach: cfg.Reach})
 	m.checkpoints = checkpoint.New(checkpoint.Config{Self: cfg.Self, RPC: cfg.RPC, Registry: cfg.Registry, Log: cfg.Log, Clock: cfg.Clock, Dir: cfg.Dir, Mount: cfg.Mount,
 		Store: cfg.Shelf, Migrate: m.moves, Stopping: m.stopping, Patiently: m.patiently, Gone: cfg.Gone, Stores: cfg.Stores,
 		Running: func(id ids.Job, uid uint32) (checkpoint.Job, error) {

@@ -17,7 +17,6 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
-	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/events"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/socket"
@@ -123,8 +122,6 @@ type ManagerConfig struct {
 	Shelf *checkpoint.Store
 	// Views gives jobs the files of other nodes. Nil: they get none.
 	Views *hostfs.Views
-	// Version returns the cluster's version. Nil: the newest.
-	Version func() clusterversion.Version
 	// Subnet has the addresses of private networks; zero: the default.
 	Subnet netip.Prefix
 	// Addresses assigns those on the LAN. Nil: jobs get none.

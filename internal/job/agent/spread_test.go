@@ -9,9 +9,9 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 )
 
-// TestChildrenStayBeforeTheUpgradeIsFinalized also covers the watcher and the stand-in: a child that stays has passed both.
-// The rig's home has no cluster version.
-func TestChildrenStayBeforeTheUpgradeIsFinalized(t *testing.T) {
+// TestChildrenThatStay also covers the watcher and the stand-in: a child that stays has passed both.
+// The rig's nodes cannot reach each other's files.
+func TestChildrenThatStay(t *testing.T) {
 	r := newRigAt(t, 2)
 	for _, user := range []string{"", "setpriv --reuid 65534 --regid 65534 --clear-groups"} {
 		got := r.shell(`cd /; ` + user + ` env -i PATH=/usr/bin:/bin UNUM_SOCKET="$UNUM_SOCKET" "$U" run --spread readlink,grep,missing -- sh -c '
@@ -24,7 +24,7 @@ func TestChildrenStayBeforeTheUpgradeIsFinalized(t *testing.T) {
 		id, _ := strconv.ParseUint(job, 10, 64)
 		why, err := r.home.Why(t.Context(), ids.Job(id), false)
 		for _, program := range []string{"readlink", "grep"} {
-			if want := fmt.Sprintf(" 1 %s on n2, because the cluster's upgrade is not finalized", program); !strings.Contains(why, want) {
+			if want := fmt.Sprintf(" 1 %s on n2, because the job has its own view of the files", program); !strings.Contains(why, want) {
 				t.Errorf("%q: %v, and no %q in:\n%s", user, err, want, why)
 			}
 		}

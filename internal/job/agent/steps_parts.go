@@ -130,7 +130,7 @@ func (p *part) signal(rpc proto.RPC, r proto.SignalReq) error {
 	ctx, cancel := context.WithTimeout(context.Background(), proto.AskTimeout)
 	defer cancel()
 	_, err := rpc.Call(ctx, p.node, proto.MethodSignal, proto.SignalReq{Job: p.id, UID: p.owner(), Signal: r.Signal, Target: r.Target, Grace: r.Grace}, nil, nil)
-	if errs.Has(err, errs.NotFound) || errs.Has(err, errs.Stale) || errs.Has(err, errs.NotSupported) { // it is starting or ending, or its node is older
+	if errs.Has(err, errs.NotFound) || errs.Has(err, errs.Stale) { // it is starting or ending
 		// The caller may be gone, and its PID reused.
 		if w := p.of.session.worker(); w != nil && ancestors(p.caller)[w.task.PID()] {
 			unix.Kill(p.caller, unix.Signal(r.Signal))

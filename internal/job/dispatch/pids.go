@@ -2,7 +2,6 @@ package dispatch
 
 import (
 	"context"
-	"slices"
 
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
@@ -15,24 +14,7 @@ type PIDs struct {
 }
 
 // GrantPIDs requests pages until this node owns the given number, if enough are free, and returns all that it owns.
-func (p PIDs) GrantPIDs(ctx context.Context, pages, below uint32) (own []uint32, err error) {
-	if !p.small() {
-		res, err := p.State.Do(ctx, state.Command{GrantNumbers: &state.GrantNumbers{Pages: (pages + state.PageParts - 1) / state.PageParts, Below: below / state.PageParts}})
-		if err != nil {
-			return nil, err
-		}
-		for _, page := range res.Pages {
-			for i := range uint32(state.PageParts) {
-				own = append(own, page*state.PageParts+i)
-			}
-		}
-		if slices.Sort(own); own != nil {
-			return own, nil
-		}
-		if err := p.State.Sync(ctx); err != nil || !p.small() { // the local replica may have been behind
-			return nil, err
-		}
-	}
+func (p PIDs) GrantPIDs(ctx context.Context, pages, below uint32) ([]uint32, error) {
 	res, err := p.State.Do(ctx, state.Command{Rules: state.SmallPageRules, GrantNumbers: &state.GrantNumbers{Pages: pages, Below: below, Small: true}})
 	if err != nil {
 		return nil, err
@@ -40,11 +22,8 @@ func (p PIDs) GrantPIDs(ctx context.Context, pages, below uint32) (own []uint32,
 	return res.Pages, nil
 }
 
-// ReturnPIDs gives pages up. Under older rules, they stay this node's.
+// ReturnPIDs gives pages up.
 func (p PIDs) ReturnPIDs(ctx context.Context, pages []uint32) error {
-	if !p.small() {
-		return nil
-	}
 	_, err := p.State.Do(ctx, state.Command{Rules: state.SmallPageRules, GrantNumbers: &state.GrantNumbers{Small: true, Return: pages}})
 	return err
 }
@@ -58,9 +37,4 @@ func (p PIDs) PIDShare() int {
 		}
 	}
 	return min(max(state.MaxSmallPages/2/max(nodes, 1), 1), state.PageParts)
-}
-
-func (p PIDs) small() bool {
-	ok, _ := p.State.View().SmallPages() // a failure shows in the command
-	return ok
 }

@@ -67,11 +67,10 @@ func (rn *Runner) Run(ctx context.Context) error {
 func (rn *Runner) declare(ctx context.Context) time.Duration {
 	v := rn.cfg.State.View()
 	own, known := rn.cfg.Capacity()
-	if allowed, err := v.QueueRules(); !known || !allowed || err != nil {
+	if !known {
 		return runnerRetry
 	}
-	extended, _ := v.ExtendedQueueRules()
-	own.Node, own.Mail = rn.cfg.Self, rn.cfg.Mail && extended
+	own.Node, own.Mail = rn.cfg.Self, rn.cfg.Mail
 	stored, err := v.Capacities()
 	if err == nil && !slices.ContainsFunc(stored, func(c queuestate.Capacity) bool { return sameCapacity(&c, &own) }) {
 		_, err = rn.cfg.State.Do(ctx, state.QueueCommand(queuestate.Command{Capacity: &own}))

@@ -80,7 +80,7 @@ func (x *extraPipes) start(started *jobapi.Event, problem func(string)) {
 		data := f.Kind != jobapi.PipeTokens // without tokens, a command is only slower
 		if !started.Pipes {
 			if data {
-				warnLeftBehind(f.FD, "pipes are not forwarded from a client, or to a node of an earlier release")
+				warnLeftBehind(f.FD, "pipes are not forwarded from a client")
 			}
 			continue
 		}

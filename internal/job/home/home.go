@@ -17,7 +17,6 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/patience"
-	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/checkpoint"
@@ -65,8 +64,6 @@ type Config struct {
 	// the nodes for which it would fail. Both may be nil.
 	KeepRoom func(ctx context.Context, job ids.Job, to ids.Node) (done func(failure error), err error)
 	NoRoom   func(context.Context, ids.Job) []ids.Node
-	// CheckMovable refuses the option --movable while some node could ignore it. It may be nil.
-	CheckMovable func(context.Context) error
 	// Admit applies the limits of users. Nil: there are none.
 	Admit AdmitFunc
 	// Crowding returns Candidate.Crowding for a replica of a service.
@@ -79,8 +76,6 @@ type Config struct {
 	Patience func() time.Duration
 	// Degraded reports whether Place may lack a node because of an outage. Nil: never.
 	Degraded func() bool
-	// Version returns the cluster's version. Nil: it has no features.
-	Version func() clusterversion.Version
 }
 
 const (
@@ -212,8 +207,6 @@ func (r *run) prepare(ctx context.Context, peer socket.Cred) (_ jobapi.Event, ok
 	} else if err != nil {
 		return r.hindered(err, aMajority), false
 	} else if err := r.pinTransaction(); err != nil {
-		return failed(err), false
-	} else if err := r.checkMovable(ctx); err != nil {
 		return failed(err), false
 	} else if err := r.chooseRoot(); err != nil {
 		return failed(err), false

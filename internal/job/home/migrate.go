@@ -121,9 +121,6 @@ func (h *Home) migrate(ctx context.Context, from ids.Node, w Wish) (migrate.Move
 	if resp.Refused != nil {
 		return migrate.Moved{}, migrate.TargetError{Err: resp.Refused.Err()}
 	}
-	if m := &resp.Moved; w.Method == migrate.PreCopy && m.Method == w.Method && m.Rounds == 0 { // release 0.4 repeats a method that it does not know
-		m.Method, m.Why = migrate.Straight, "the old node's release does not support pre-copy"
-	}
 	return resp.Moved, nil
 }
 

@@ -26,14 +26,6 @@ func (r *run) pinTransaction() error {
 	return nil
 }
 
-// checkMovable refuses a choice about automatic moves that the cluster cannot honour yet.
-func (r *run) checkMovable(ctx context.Context) error {
-	if r.ask.Movable == 0 || r.h.cfg.CheckMovable == nil {
-		return nil
-	}
-	return r.h.cfg.CheckMovable(ctx)
-}
-
 // chooseNetwork checks the caller's request for an address.
 func (r *run) chooseNetwork(ctx context.Context, peer socket.Cred) error {
 	switch {

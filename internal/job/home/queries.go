@@ -548,7 +548,7 @@ func (h *Home) explain(ctx context.Context, rec jobstate.Job, asJSON bool) (stri
 	}
 	if len(rec.Migrations) > 0 && !asJSON {
 		again += jobstate.DescribeMigrations(fmt.Sprint(id), rec.Migrations)
-	} else if rec.Came != "" && !asJSON { // the cluster lacks clusterversion.MoveHistory
+	} else if rec.Came != "" && !asJSON { // a record from before release 0.5 has only the last move
 		again += fmt.Sprintf("job %d has moved to %s; %s.\n", id, h.nodeName(rec.Node), rec.Came)
 	}
 	spreads := false

@@ -17,7 +17,6 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/internal/base/wire"
-	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/jobapi"
@@ -88,9 +87,6 @@ func (r *run) runChild(ctx context.Context, peer socket.Cred) jobapi.Event {
 			defer r.join(ctx, place.Part)()
 		}
 		return r.attempt(ctx)
-	}
-	if h.cfg.Version == nil || !h.cfg.Version().Has(clusterversion.SpreadChildren) {
-		return r.stay(jobstate.StayOldCluster, "")
 	}
 	var refusal error
 	place, stay := h.cfg.Here.PlaceChild(req, func(d jobstate.Demand) (node ids.Node) {

@@ -118,9 +118,6 @@ func (a *Allocator) Permit(ctx context.Context, uid uint32, client bool, named s
 		return err
 	}
 	v := a.cfg.State.View()
-	if info, err := v.Info(); err != nil || info.Rules < state.ObjectRules {
-		return cmp.Or[error](err, errs.E(errs.NotSupported, "", "", "--net needs all nodes to run this release"))
-	}
 	if r, err := v.Rights(principal.Principal{Node: a.cfg.Self, UID: uid}); named != "" && (client || err != nil || !r.Admin()) {
 		return errs.E(errs.Permission, "", "", "only an administrator on a server node may name an address").WithRemedy("--net without an address, which takes one from the pool")
 	}

@@ -21,7 +21,6 @@ type claim uint64
 
 // The lowest bit never differs: the number of a move is odd, so that none is 0.
 const (
-	claimFinal    claim = 0 // the job is the target's; release 0.4 knows only this one
 	claimPending  claim = 2 // the job does not run until the source says Start, or the offer is withdrawn
 	claimReturned claim = 4 // the job has not run on the target, and never will
 )
@@ -65,15 +64,14 @@ func (d *departure) transferOwnership(ctx context.Context, limit <-chan time.Tim
 	if err := d.out.t.Send(toTarget{Yours: true}); err != nil {
 		return err
 	}
-	answer, err := d.expect(ctx, limit, func(m *toSource) bool { return m.Claimed || m.Runs })
-	if err != nil || answer.Runs { // release 0.4 does not wait for Start
+	if _, err := d.expect(ctx, limit, func(m *toSource) bool { return m.Claimed }); err != nil {
 		return err
 	}
 	h.updateFrozen(func(f *frozen) { f.started = true })
 	if err := d.out.t.Send(toTarget{Start: true}); err != nil {
 		return err
 	}
-	_, err = d.expect(ctx, nil, func(m *toSource) bool { return m.Runs }) // a slow target may still return the job
+	_, err := d.expect(ctx, nil, func(m *toSource) bool { return m.Runs }) // a slow target may still return the job
 	return err
 }
 
@@ -84,7 +82,7 @@ func (h *Handover) mayTakeBack(now *jobstate.Job, move uint64, unspent bool) boo
 	case claimReturned.statedIn(now, self):
 		return true
 	case unspent:
-		return now.Move == move && (claimPending.statedIn(now, self) || claimFinal.statedIn(now, self))
+		return now.Move == move && claimPending.statedIn(now, self)
 	}
 	select {
 	case <-taskOf(h.j).Done(): // only the target has a copy
@@ -104,16 +102,11 @@ func (a *arrival) recordClaim(ctx context.Context) error {
 		return errs.E(errs.Invalid, "", "", "node %v sent migration messages out of order", a.from)
 	}
 	m.Reach(StepYours)
-	if a.offer = claimFinal.offer(a.from, a.p.Record.Move); a.p.KeepsCopy {
-		a.offer = claimPending.offer(a.from, a.p.Record.Move)
-	}
+	a.offer = claimPending.offer(a.from, a.p.Record.Move)
 	if err := a.commitClaim(ctx); err != nil {
 		return err
 	}
 	m.Reach(StepTaken)
-	if !a.p.KeepsCopy {
-		return nil
-	}
 	if a.t.Send(toSource{Claimed: true}) == nil {
 		if said, _, err := a.hearWithin(startWait); err == nil && said.Start {
 			return nil
@@ -150,7 +143,7 @@ func (m *Service) commit(ctx context.Context, r jobstate.Job) error {
 
 // withdrawOffer tells a source that has not heard Runs to give up its copy of a job that runs here.
 func (a *arrival) withdrawOffer(ctx context.Context) {
-	for a.p.KeepsCopy && a.offer != nil {
+	for a.offer != nil {
 		if !temporary(a.guest.Offer(ctx, jobstate.Offer{Move: a.offer.Move})) || !clock.Sleep(ctx, resolveAgain) {
 			return
 		}
@@ -158,12 +151,8 @@ func (a *arrival) withdrawOffer(ctx context.Context) {
 }
 
 // returnJob offers a job that has not run here to its source, and waits until the job is no longer this node's. It
-// returns false if the source has lost its copy, or is unreachable for the job's patience. A source of release 0.4
-// would take the offer for a final claim.
+// returns false if the source has lost its copy, or is unreachable for the job's patience.
 func (a *arrival) returnJob(ctx context.Context) bool {
-	if !a.p.KeepsCopy {
-		return false
-	}
 	r := a.j.Record()
 	r.Offer = claimReturned.offer(a.from, r.Move)
 	for heard := time.Now(); !errs.Has(a.m.commit(ctx, r), errs.Stale); {

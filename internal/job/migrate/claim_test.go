@@ -113,8 +113,6 @@ func TestSourceKeepsItsCopyUntilTheOutcomeIsKnown(t *testing.T) {
 		"a slow start":                      {started: true, first: []report{claims(claimPending)}, later: []report{withdraws}, want: "moved"},
 		"a slow failure":                    {started: true, first: []report{claims(claimPending)}, later: []report{claims(claimReturned)}, want: "resumed"},
 		"a refusal":                         {started: true, unspent: true, first: []report{claims(claimPending)}, want: "resumed"},
-		"a claim by release 0.4":            {first: []report{claims(claimFinal)}, want: "moved"},
-		"a refusal by release 0.4":          {unspent: true, first: []report{claims(claimFinal)}, want: "resumed"},
 		"a loss":                            {started: true, first: []report{claims(claimPending)}, later: []report{lost}, want: "killed"},
 		"the next run waits on the source":  {started: true, first: []report{claims(claimPending), lost, placedOnSource}, want: "killed"},
 		"the next run starts on the source": {started: true, first: []report{claims(claimPending), lost, placedOnSource, starts}, want: "killed"},

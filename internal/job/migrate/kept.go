@@ -7,7 +7,6 @@ import (
 	"slices"
 
 	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/fs/hostfs"
 	"github.com/unum-os/unum/internal/job/migrate/inspect"
@@ -78,8 +77,6 @@ func (m *Service) mayKeepFiles(r *jobstate.Job) error {
 		return stays("it uses the files of node %v and the /tmp of node %v, and can keep only one node's files", r.Lender(), m.cfg.Self)
 	case !m.cfg.OtherRoots:
 		return stays("it can keep this node's files only if the shared file system is mounted at /unum")
-	case m.cfg.Version != nil:
-		return m.cfg.Version().Require(clusterversion.KeptFiles)
 	}
 	return nil
 }

@@ -18,7 +18,7 @@ func TestChooseMethod(t *testing.T) {
 	of := func(own, copies int64, readable bool) memory {
 		return memory{Usage: postcopy.Usage{Own: own * mib, Copies: copies * mib}, sum: (own + copies) * mib, readable: readable}
 	}
-	can := &toSource{Lazy: true, PreCopy: true}
+	can := &toSource{Lazy: true}
 	for name, c := range map[string]struct {
 		asked, want Method
 		memory
@@ -48,11 +48,6 @@ func TestChooseMethod(t *testing.T) {
 	} {
 		if got, why := choose(c.asked, c.memory, 1000*mib, 600*mib, can); got != c.want {
 			t.Errorf("with a limit, %s: %s, because %s", name, got, why)
-		}
-	}
-	for _, asked := range []Method{"", PreCopy} {
-		if got, why := choose(asked, of(500, 0, true), 1000*mib, 0, &toSource{Lazy: true}); got != Straight {
-			t.Errorf("to release 0.4, with method %q: %s, because %s", asked, got, why)
 		}
 	}
 }

@@ -155,7 +155,7 @@ type Proposal struct {
 	Wears  []usedID       `cbor:"20,keyasint,omitempty"`
 	Batch  *proto.Batch   `cbor:"40,keyasint,omitempty"`
 
-	// KeepsCopy says that the source follows the rules in claim.go, which release 0.4 does not.
+	// KeepsCopy is always set: a target of release 0.5 follows the rules in claim.go only then.
 	KeepsCopy bool `cbor:"110,keyasint,omitempty"`
 }
 
@@ -186,8 +186,8 @@ type toSource struct {
 	Spent   bool           `cbor:"7,keyasint,omitempty"` // with Refused: it may have run here, or its locks are gone
 	Needs   ids.Node       `cbor:"8,keyasint,omitempty"` // with Fits: see Moved
 
-	Claimed bool `cbor:"110,keyasint,omitempty"` // the record says that the job is the target's; only with Proposal.KeepsCopy
-	PreCopy bool `cbor:"111,keyasint,omitempty"` // with Fits: memory can go ahead
+	Claimed bool `cbor:"110,keyasint,omitempty"` // the record says that the job is the target's
+	PreCopy bool `cbor:"111,keyasint,omitempty"` // with Fits, for processes: a source of release 0.5 sends memory ahead only then
 
 	Delay time.Duration `cbor:"112,keyasint,omitempty"` // with Whole: for how long after Runs a slow CRIU held the job
 }

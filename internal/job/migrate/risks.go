@@ -23,7 +23,7 @@ func (m *Service) handleDevice(context.Context, ids.Node, []byte, []byte) (any, 
 	return inspect.DeviceOf(m.cfg.Mount), nil, nil
 }
 
-// DeviceAt returns the device number of a node's mount; 0 if the node does not answer or is of an older release.
+// DeviceAt returns the device number of a node's mount; 0 if the node does not answer.
 func DeviceAt(ctx context.Context, ep proto.RPC, n ids.Node) (device uint64) {
 	ctx, cancel := context.WithTimeout(ctx, proto.AskTimeout)
 	defer cancel()

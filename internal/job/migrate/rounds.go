@@ -23,8 +23,6 @@ func choose(asked Method, m memory, free, limit int64, can *toSource) (Method, s
 		return Straight, fmt.Sprintf("its processes share memory through fork, and would need %d MiB more after a move by another method", m.Copies>>20)
 	case asked == Lazy && !can.Lazy:
 		return Straight, "the destination's kernel does not support post-copy"
-	case asked != Lazy && !can.PreCopy:
-		return Straight, "the destination's release does not support pre-copy"
 	case asked == "":
 		return PreCopy, fmt.Sprintf("stop-and-copy would freeze it while %d MiB are copied; pre-copy is used from %d MiB", m.sum>>20, largeJob>>20)
 	}

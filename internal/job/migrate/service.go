@@ -30,7 +30,6 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/metric"
-	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/fs/hostfs"
 	"github.com/unum-os/unum/internal/job/driver"
@@ -165,8 +164,7 @@ type Config struct {
 	Mount string // its mount point
 	Undo  UndoLogs
 
-	ViewsDir string                        // where other nodes' files are mounted
-	Version  func() clusterversion.Version // of the cluster; nil: the newest
+	ViewsDir string // where other nodes' files are mounted
 
 	Accept     func(jobstate.Demand) error // admission by load; nil accepts every job
 	OtherRoots bool                        // jobs here can use the files of other nodes

@@ -101,8 +101,7 @@ func (a *arrival) prepare(ctx context.Context) (err error) {
 		return err
 	}
 	a.m.Reach(StepFits)
-	// A source of release 0.4 would choose post-copy unasked.
-	return a.t.Send(toSource{Fits: true, Lazy: a.can.Lazy && a.p.KeepsCopy, PreCopy: true, Needs: a.p.Record.Lender()})
+	return a.t.Send(toSource{Fits: true, Lazy: a.can.Lazy, PreCopy: true, Needs: a.p.Record.Lender()})
 }
 
 // receive takes the pieces.

@@ -227,7 +227,6 @@ type LogsReq struct {
 
 	Copy bool `cbor:"40,keyasint,omitempty"` // of another node's job (package logcopy)
 
-	// Release 0.3 ignores these two.
 	Times bool    `cbor:"55,keyasint,omitempty"` // merge the streams; a frame's header is its time, in Unix nanoseconds
 	Tail  *uint32 `cbor:"56,keyasint,omitempty"` // skip all but this many lines of each stream
 }

@@ -34,7 +34,7 @@ func addQuota(in *queue.Inputs, v state.View, uid uint32) error {
 
 // UserLimits implements api.QueueServer.
 func (s *Server) UserLimits(ctx context.Context, req *api.UserLimitsRequest) (*api.UserLimitsResponse, error) {
-	resp, people := &api.UserLimitsResponse{}, s.cfg.People()
+	resp, people := &api.UserLimitsResponse{Enforced: true}, s.cfg.People()
 	if req.Uid != nil && !req.Current {
 		// unum each asks before it starts, which must not cost a user without a limit a read barrier.
 		if limit, err := s.cfg.State.View().Limit(people.ToTree.Of(idmap.User, *req.Uid)); err == nil && !limit.Limits() {
@@ -42,10 +42,7 @@ func (s *Server) UserLimits(ctx context.Context, req *api.UserLimitsRequest) (*a
 		}
 	}
 	s.sync(ctx)
-	return resp, s.cfg.State.Snapshot(func(v state.View) (err error) {
-		if resp.Enforced, err = v.QueueRules(); err != nil {
-			return err
-		}
+	return resp, s.cfg.State.Snapshot(func(v state.View) error {
 		held, err := v.Holdings(s.now())
 		if err != nil {
 			return err

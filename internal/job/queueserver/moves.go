@@ -1,7 +1,6 @@
 package queueserver
 
 import (
-	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -10,7 +9,6 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
-	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/state"
@@ -95,7 +93,7 @@ func (s *Server) NoRoom(ctx context.Context, job ids.Job) (nodes []ids.Node) {
 // KeepRoom has the queue allocate a node for a job that the caller then migrates there. The caller passes the outcome to
 // done. Class Busy: the queue has no room for it there. Class Exists: another move of the job is under way.
 func (s *Server) KeepRoom(ctx context.Context, job ids.Job, to ids.Node) (done func(failure error), err error) {
-	if current, _ := s.cfg.State.View().ExtendedQueueRules(); !current || !s.needsRoom(job) { // an older node would migrate it itself
+	if !s.needsRoom(job) {
 		return func(error) {}, nil
 	}
 	c, cancel := context.WithTimeout(ctx, 2*proposeLimit)
@@ -171,17 +169,4 @@ func movableOf(req *api.SubmitRequest) jobstate.Movable {
 		return 0
 	}
 	return jobstate.MovableIf(*req.Movable)
-}
-
-// CheckMovable refuses a job or a partition that uses the option Movable while the cluster's version lacks that feature.
-func (s *Server) CheckMovable(ctx context.Context, used bool) error {
-	if !used {
-		return nil
-	}
-	version, err := s.cfg.State.View().Version()
-	if err == nil && !version.Has(clusterversion.MovableJobs) {
-		s.sync(ctx) // the upgrade may just have been finalized through another node
-		version, err = s.cfg.State.View().Version()
-	}
-	return cmp.Or(err, version.Require(clusterversion.MovableJobs))
 }

@@ -1,7 +1,6 @@
 package queueserver
 
 import (
-	"cmp"
 	"context"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -26,10 +25,7 @@ func (s *Server) Prepare(ctx context.Context, req *api.SubmitRequest) (*queuesta
 	if err := checkSize(cmd); err != nil {
 		return nil, err
 	}
-	if extended, err := s.cfg.State.View().ExtendedQueueRules(); err != nil || !extended && (&queuestate.Command{Submit: cmd}).Needs() > queuestate.Rules {
-		return nil, cmp.Or(err, errOlderNodes)
-	}
-	return cmd, cmp.Or(s.admit(ctx, sub), s.CheckMovable(ctx, req.Movable != nil))
+	return cmd, s.admit(ctx, sub)
 }
 
 func checkSize(c *queuestate.Submit) error {

@@ -86,17 +86,11 @@ func (s *Server) ChangeSite(ctx context.Context, req *api.ChangeSiteRequest) (*a
 		e := &settingsEdit{op: req.Op, now: s.now()}
 		c := &state.ObjectChange{Object: state.Object{Kind: state.QueueSettingsObject, Name: state.QueueSettingsName}}
 		err := s.cfg.State.Snapshot(func(v state.View) (err error) {
-			if current, err := v.ExtendedQueueRules(); err != nil || !current {
-				return cmp.Or(err, errOlderNodes)
-			}
 			if e.settings, c.Object.Mod, err = v.QueueSettings(); err == nil {
 				e.queue, err = s.queue.Read(v)
 			}
 			return err
 		})
-		if err == nil {
-			err = s.CheckMovable(ctx, req.Op != api.ChangeSiteRequest_DELETE && req.GetPartition().GetMovable())
-		}
 		if err == nil {
 			err = s.edit(e, req)
 		}

@@ -48,7 +48,7 @@ func (s *Server) Submit(ctx context.Context, req *api.SubmitRequest) (*api.Submi
 	if sub.Request.After, err = s.dependencies(ctx, req.After); err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(s.admit(ctx, sub), s.CheckMovable(ctx, req.Movable != nil)); err != nil {
+	if err := s.admit(ctx, sub); err != nil {
 		return nil, err
 	}
 	if len(req.Script) > 0 && !req.TestOnly {
@@ -202,9 +202,6 @@ func (s *Server) admit(ctx context.Context, submitted *queuestate.Submission) (r
 		}
 		return refusal == nil || !expected, nil
 	})
-	if ready, err := s.cfg.State.View().QueueRules(); refusal != nil && err == nil && !ready {
-		return errs.E(errs.NotSupported, "", "", "the queue is available once all server nodes run this release").WithRemedy("unum nodes; upgrade or remove the others")
-	}
 	return refusal
 }
 

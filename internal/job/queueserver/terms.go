@@ -21,9 +21,6 @@ import (
 // partitionTag has the partitions that a job names, separated by commas.
 const partitionTag = "partition"
 
-var errOlderNodes error = errs.E(errs.NotSupported, "", "", "this is available once all server nodes run this release").
-	WithRemedy("unum nodes; upgrade or remove the others")
-
 // applySettings gives a new submission its partitions, its mail and its defaults.
 func (s *Server) applySettings(ctx context.Context, sub *queuestate.Submission, req *api.SubmitRequest, remarks *[]string) error {
 	v, q, caller := s.cfg.State.View(), &sub.Request, api.Peer(ctx)
@@ -33,11 +30,6 @@ func (s *Server) applySettings(ctx context.Context, sub *queuestate.Submission, 
 	settings, _, err := v.QueueSettings()
 	if err != nil {
 		return err
-	}
-	if current, err := v.ExtendedQueueRules(); err != nil {
-		return err
-	} else if !current {
-		q.Layouts, q.Split = nil, nil // the first one is as good as it was for the older release
 	}
 	if q.Partitions, err = choosePartitions(&settings, req.Tags[partitionTag], caller); err != nil {
 		return err

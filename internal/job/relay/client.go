@@ -47,8 +47,6 @@ type ClientConfig struct {
 	Patience func() time.Duration
 	// IsMember reports whether a node still belongs to the cluster.
 	IsMember func(ids.Node) bool
-	// CheckMovable refuses the option --movable while a home could ignore it.
-	CheckMovable func() error
 }
 
 // Client relays the requests of a client node's users.
@@ -203,11 +201,6 @@ func (c *Client) call(ctx context.Context, m api.Method, req proto.Message, send
 		return err
 	}
 	if submit, ok := req.(*api.SubmitRequest); ok {
-		if submit.Movable != nil {
-			if err := c.cfg.CheckMovable(); err != nil {
-				return err
-			}
-		}
 		submit.On, submit.NotOn = c.absolute(submit.On...), c.absolute(submit.NotOn...)
 		if err := c.prepare(ctx); err != nil {
 			return errs.E(errs.IO, "", "", "%s", err) // unum submit takes a transient class for an unknown outcome
@@ -249,11 +242,6 @@ func (c *Client) absolute(nodes ...string) []string {
 func (c *Client) check(a *jobapi.Ask, caller socket.Cred) error {
 	if _, _, err := c.cfg.Login(caller); err != nil {
 		return err
-	}
-	if a.Movable != 0 && a.Again == nil {
-		if err := c.cfg.CheckMovable(); err != nil {
-			return err
-		}
 	}
 	return home.CheckFromClient(a)
 }

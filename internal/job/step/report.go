@@ -69,9 +69,7 @@ func (a *Allocation) register(s *shape, parts []*part, command string, relays bo
 	if os.Getenv("UNUM_JOB") == "" { // the variables are not those of a job of Unum
 		return func(outcome) {}, nil
 	}
-	if _, err := call(jobapi.VerbStep, r); errs.Has(err, errs.NotSupported) { // an earlier release knows no steps
-		return func(outcome) {}, nil
-	} else if err != nil {
+	if _, err := call(jobapi.VerbStep, r); err != nil {
 		return nil, fmt.Errorf("cannot create the step: %s", errs.Line(err))
 	}
 	return func(o outcome) {

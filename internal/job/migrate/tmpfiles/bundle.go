@@ -169,9 +169,6 @@ func (p *packer) entry(name, path string) error {
 			return err
 		}
 		h.Typeflag, h.Linkname = tar.TypeSymlink, string(b[:n])
-		if err := p.announceLink(f, path); err != nil {
-			return err
-		}
 	case unix.S_IFREG:
 		// A copy is to lend nobody's rights but the user's: its contents are read later than its
 		// mode, and the mount here may not heed that.

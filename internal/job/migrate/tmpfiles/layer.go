@@ -96,28 +96,12 @@ func (p *packer) layer() error {
 	if err != nil {
 		return err
 	}
-	for _, m := range table { // and these mount points, which release 0.4 would refuse
+	for _, m := range table { // and these mount points
 		if filepath.Dir(m.Mountpoint) == "/" && m.FSType != "overlay" && m.Mountpoint != "/dev" {
 			p.done[m.Mountpoint] = true
 		}
 	}
 	return p.add(".", true)
-}
-
-// announceLink precedes a link that the job has created in / with a whiteout. Release 0.4, whose jobs cannot change /,
-// would silently drop the link, but refuses the whiteout.
-func (p *packer) announceLink(link *os.File, path string) error {
-	if p.Layer == "" || filepath.Dir(path) != "/" {
-		return nil
-	}
-	if _, err := unix.Getxattr(pathOf(link), "trusted.overlay.origin", nil); err == nil { // it is the image's
-		return nil
-	}
-	h := &tar.Header{Typeflag: tar.TypeChar, Name: path, Format: tar.FormatPAX}
-	if p.size += cost(h); p.tar == nil {
-		return nil
-	}
-	return p.tar.WriteHeader(h)
 }
 
 func isOpaque(dir *os.File) bool {
@@ -183,9 +167,6 @@ func (l Layer) place(table mountTable, d destination, h *tar.Header, data io.Rea
 		}
 		return errs.E(errs.Busy, "", "", "the image has changed")
 	}
-	if h.Typeflag == tar.TypeSymlink && d.Chown(h.Uid, h.Gid) == nil && leadsTo(d, h.Linkname) {
-		return d.setAttributes(d.Name, h) // announceLink would take a new link for the job's own
-	}
 	if err := d.removeAll(); err != nil || h.Typeflag == tar.TypeChar {
 		return err
 	}
@@ -193,16 +174,6 @@ func (l Layer) place(table mountTable, d destination, h *tar.Header, data io.Rea
 		return l.at(h.Linkname, d.linkTo)
 	}
 	return d.create(h, data)
-}
-
-func leadsTo(d destination, target string) bool {
-	link, err := beneath.File{Handle: d.Dir}.Child(d.Base)
-	if err != nil {
-		return false
-	}
-	defer link.Close()
-	found, err := link.Readlink()
-	return err == nil && found == target
 }
 
 func updateDir(table mountTable, d destination, h *tar.Header) (err error) {

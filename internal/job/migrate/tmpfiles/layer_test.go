@@ -33,30 +33,13 @@ func TestLayerReplacesTopLevelFiles(t *testing.T) {
 	}
 }
 
-func TestNewTopLevelLinkFollowsAWhiteout(t *testing.T) {
+func TestNewTopLevelLinkMoves(t *testing.T) {
 	l := testLayer(t)
 	must(t, os.Symlink("srv", string(l)+"/"+jobapi.LayerUpper+"/link"))
 	var packed bytes.Buffer
 	must(t, Choice{Layer: l}.Pack(&packed))
-	if h, err := tar.NewReader(bytes.NewReader(packed.Bytes())).Next(); err != nil || h.Typeflag != tar.TypeChar {
-		t.Errorf("release 0.4 would accept %+v, %v", h, err)
-	}
 	must(t, l.Unpack(&packed, nil, sameGroup))
 	if target, err := os.Readlink(string(l) + "/" + jobapi.LayerMerged + "/link"); target != "srv" {
 		t.Errorf("the link leads to %q, %v", target, err)
-	}
-}
-
-func TestTheImagesLinksKeepTheirOrigin(t *testing.T) {
-	l := testLayer(t)
-	link := string(l) + "/" + jobapi.LayerMerged + "/bin"
-	must(t, os.Symlink("usr/bin", link))
-	must(t, unix.Lsetxattr(link, "trusted.overlay.origin", nil, 0))
-	for _, target := range []string{"usr/bin", "elsewhere"} {
-		must(t, l.Unpack(bytes.NewReader(bundle(tar.Header{Typeflag: tar.TypeSymlink, Name: "/bin", Linkname: target})), nil, sameGroup))
-		_, err := unix.Lgetxattr(link, "trusted.overlay.origin", nil)
-		if got, _ := os.Readlink(link); got != target || (err == nil) != (target == "usr/bin") {
-			t.Errorf("the link to %s leads to %q; its origin: %v", target, got, err)
-		}
 	}
 }
