@@ -73,7 +73,7 @@ func openServiceNetwork(s *serverParts) (feature, error) {
 	p.proxy = proxy.New(proxy.Config{
 		RPC: s.ep, Services: &p.endpoints.Current, Sync: p.endpoints.Sync, Healthy: p.probe.Healthy, Dial: dial,
 		Running: s.tracker.Running, Down: s.tracker.Down, Majority: s.job.watchedMembers().Majority, Patience: s.catalog.Patience, Log: s.log("proxy"),
-		Store: &s.sockets, Router: p.router, Version: s.catalog.Version, Reserved: p.certs.Reserved,
+		Store: &s.sockets, Router: p.router, Reserved: p.certs.Reserved,
 		Floating: p.floating, View: s.state.View, Vacate: s.job.addresses.Vacate, MayHold: func() bool { return mayHoldAddresses(s.memberParts) },
 	})
 	cfg := names.Config{

@@ -7,7 +7,6 @@ import (
 	"github.com/unum-os/unum/internal/auth/kerberos"
 	"github.com/unum-os/unum/internal/auth/openid"
 	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
 )
@@ -49,15 +48,11 @@ func (s *Service) SetProvider(ctx context.Context, req *api.SetProviderRequest) 
 
 // setOIDC puts a provider into the settings, if a login can begin.
 func (s *Service) setOIDC(ctx context.Context, set *settings, o *api.OidcProvider) error {
-	version, err := s.cfg.State.View().Version()
-	if err != nil {
-		return err
-	}
 	c, err := discover(ctx, openid.Config{Issuer: o.Issuer, ClientID: o.ClientId, Secret: o.ClientSecret, CA: string(o.Ca)})
 	if err != nil {
 		return err
 	}
-	code, err := set.chooseFlow(ctx, c, o.Flow, version)
+	code, err := set.chooseFlow(ctx, c, o.Flow)
 	if err == nil {
 		err = c.CheckSecret(ctx)
 	}
@@ -91,13 +86,13 @@ func discover(ctx context.Context, cfg openid.Config) (*openid.Client, error) {
 
 // chooseFlow reports whether logins are to use the code flow. Its default must not break a client that was registered
 // without a redirect address.
-func (set *settings) chooseFlow(ctx context.Context, c *openid.Client, asked string, version clusterversion.Version) (code bool, _ error) {
+func (set *settings) chooseFlow(ctx context.Context, c *openid.Client, asked string) (code bool, _ error) {
 	switch {
 	case asked == CodeFlow:
-		return true, version.Require(clusterversion.CodeFlow)
+		return true, nil
 	case asked != "" && asked != DeviceFlow:
 		return false, errs.E(errs.Invalid, "", "", "a flow is %s or %s", CodeFlow, DeviceFlow)
-	case asked == DeviceFlow, !version.Has(clusterversion.CodeFlow):
+	case asked == DeviceFlow:
 		return false, nil
 	case set.OIDC.Issuer == c.Issuer && set.OIDC.ClientID == c.ClientID:
 		return set.CodeFlow, nil

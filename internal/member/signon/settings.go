@@ -45,7 +45,7 @@ type settings struct {
 	Console    bool          `cbor:"3,keyasint,omitempty"`
 	Keytab     []byte        `cbor:"4,keyasint,omitempty"`
 	Identities []identity    `cbor:"5,keyasint,omitempty"`
-	// CodeFlow says that the provider knows the redirect addresses. It needs clusterversion.CodeFlow.
+	// CodeFlow says that the provider knows the redirect addresses.
 	CodeFlow bool `cbor:"6,keyasint,omitempty"`
 }
 
@@ -118,12 +118,6 @@ func Unseal(key pki.Secret, o state.Object) ([]byte, error) {
 
 // Seal reverses Unseal.
 func Seal(key pki.Secret, value []byte) []byte { return seal.Encrypt(key, objectName, value) }
-
-// UsesCodeFlow reports whether the result of Unseal needs clusterversion.CodeFlow.
-func UsesCodeFlow(value []byte) bool {
-	var set settings
-	return wire.Unmarshal(value, &set) == nil && set.CodeFlow
-}
 
 // load reads the local replica.
 func (s *Service) load() (set *settings, mod uint64, _ error) {

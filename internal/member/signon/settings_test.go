@@ -4,7 +4,6 @@ import (
 	"testing"
 
 	"github.com/unum-os/unum/internal/auth/openid"
-	"github.com/unum-os/unum/internal/cluster/clusterversion"
 )
 
 func TestWhoAPersonIs(t *testing.T) {
@@ -28,18 +27,16 @@ func TestWhoAPersonIs(t *testing.T) {
 // The cluster tests cover a new client, for which the provider is asked.
 func TestChooseFlow(t *testing.T) {
 	client := &openid.Client{Config: openid.Config{Issuer: "https://id", ClientID: "unum"}}
-	old, current := clusterversion.Release04, clusterversion.Release05
 	for _, c := range []struct {
-		before  bool
-		asked   string
-		version clusterversion.Version
-		want    string // empty for an error
+		before bool
+		asked  string
+		want   string // empty for an error
 	}{
-		{false, "", current, DeviceFlow}, {true, "", current, CodeFlow}, {true, DeviceFlow, current, DeviceFlow}, {false, CodeFlow, current, CodeFlow},
-		{false, "", old, DeviceFlow}, {false, CodeFlow, old, ""}, {false, "implicit", current, ""},
+		{false, "", DeviceFlow}, {true, "", CodeFlow}, {true, DeviceFlow, DeviceFlow}, {false, CodeFlow, CodeFlow},
+		{false, "implicit", ""},
 	} {
 		set := settings{OIDC: client.Config, CodeFlow: c.before}
-		if code, err := set.chooseFlow(t.Context(), client, c.asked, c.version); (err != nil) != (c.want == "") || err == nil && code != (c.want == CodeFlow) {
+		if code, err := set.chooseFlow(t.Context(), client, c.asked); (err != nil) != (c.want == "") || err == nil && code != (c.want == CodeFlow) {
 			t.Errorf("%+v: %t, %v", c, code, err)
 		}
 	}

@@ -28,7 +28,7 @@ import (
 const (
 	recordName = ".unum-copied"
 	recordLine = "%q %q %d %d %o\n"
-	// skippedPrefix begins the line of a change that was not copied. Release 0.4 ignores such a line as damaged.
+	// skippedPrefix begins the line of a change that was not copied.
 	skippedPrefix = "skipped "
 )
 

@@ -54,7 +54,7 @@ func (l *term) trackAbsences() {
 	}
 }
 
-// askDaemons returns rollout.Inputs.Daemons. It uses the nodes' status reports, which release 0.4 sends too.
+// askDaemons returns rollout.Inputs.Daemons. It uses the nodes' status reports.
 func (l *term) askDaemons(ctx context.Context) map[ids.Node]rollout.Daemon {
 	ctx, cancel := context.WithTimeout(ctx, healthLimit)
 	defer cancel()

@@ -55,16 +55,10 @@ func (p *Proxy) serveRequest(ctx context.Context, from ids.Node, c net.Conn, req
 		return reply(c, why)
 	}
 	t, reusable := newServedTunnel(c)
-	var client end = t
-	if req.resumable {
-		conn := p.newResumable(resumeKey{from, false, newResumeID()}, nil) // without its tunnel, so that no marker can precede the answer
-		conn.switching.Lock()
-		err = conn.acceptTunnel(t)
-		conn.switching.Unlock()
-		client = conn
-	} else {
-		_, err = c.Write([]byte{byte(accepted)})
-	}
+	client := p.newResumable(resumeKey{from, false, newResumeID()}, nil) // without its tunnel, so that no marker can precede the answer
+	client.switching.Lock()
+	err = client.acceptTunnel(t)
+	client.switching.Unlock()
 	if err != nil {
 		client.Close() // the relay then fails
 	}

@@ -14,7 +14,6 @@ import (
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/metric"
-	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/rpc"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/vip"
@@ -42,7 +41,6 @@ type Config struct {
 
 	// Only host names need these.
 	Router   *router.Router
-	Version  func() clusterversion.Version
 	Reserved func(host string, uid uint32) bool // whether a name is granted to another user; must be quick
 
 	// Only floating addresses need these.

@@ -101,10 +101,7 @@ func (r *relay) run(leaving context.Context, client, replica end, requests, resp
 func (r *relay) stop(a, b end) {
 	intact := true
 	for _, e := range []end{a, b} {
-		switch e := e.(type) {
-		case *tunnel: // to a node of release 0.4
-			intact = false
-		case *resumable:
+		if e, remote := e.(*resumable); remote {
 			intact = e.suspend()
 		}
 	}

@@ -15,7 +15,7 @@ type request struct {
 	job ids.Job
 	jobnet.Call
 	anyHealth bool // the replica need not be healthy
-	resumable bool // the client's node can suspend the connection; release 0.4 ignores this
+	resumable bool // set unless resume is: a node of release 0.5 can suspend the connection only then
 	resume    bool // the tunnel is to continue a suspended connection, whose ID is in place of the client
 }
 
@@ -54,11 +54,11 @@ type answer byte
 
 const (
 	declined answer = iota
-	accepted
+	_               // reserved
 	unhealthy
 	notListening
-	acceptedResumable // a resumeID follows
-	notYet            // the daemon is stopping or starting, so the connection must be resumed later
+	accepted // a resumeID follows
+	notYet   // the daemon is stopping or starting, so the connection must be resumed later
 )
 
 func reply(c net.Conn, a answer) bool {
@@ -66,15 +66,13 @@ func reply(c net.Conn, a answer) bool {
 	return err == nil
 }
 
-// readAnswer turns acceptedResumable into accepted and the ID.
-func readAnswer(c io.Reader) (answer, *resumeID, error) {
+// readAnswer also returns the connection's ID, if the answer is accepted.
+func readAnswer(c io.Reader) (_ answer, id resumeID, err error) {
 	var got [1]byte
-	if _, err := io.ReadFull(c, got[:]); err != nil || answer(got[0]) != acceptedResumable {
-		return answer(got[0]), nil, err
+	if _, err = io.ReadFull(c, got[:]); err == nil && answer(got[0]) == accepted {
+		_, err = io.ReadFull(c, id[:])
 	}
-	id := new(resumeID)
-	_, err := io.ReadFull(c, id[:])
-	return accepted, id, err
+	return answer(got[0]), id, err
 }
 
 func (a answer) Error() string {

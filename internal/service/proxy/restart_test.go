@@ -308,7 +308,6 @@ func TestAdoptedConnectionsStillRetire(t *testing.T) {
 	}
 }
 
-// TestSuccessorWithoutTheConnection is also what happens when the next daemon is release 0.4.
 func TestSuccessorWithoutTheConnection(t *testing.T) {
 	r := newRig(t)
 	r.healthy(1, greeter("a"))

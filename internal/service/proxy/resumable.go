@@ -276,7 +276,7 @@ func (r *resumable) changeID(id resumeID) {
 
 // acceptTunnel sends the connection's ID to the client's node, and then uses t. The caller holds switching.
 func (r *resumable) acceptTunnel(t *tunnel) error {
-	_, err := t.Write(append([]byte{byte(acceptedResumable)}, r.key.id[:]...))
+	_, err := t.Write(append([]byte{byte(accepted)}, r.key.id[:]...))
 	r.resume(t)
 	return err
 }

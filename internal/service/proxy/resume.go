@@ -78,11 +78,9 @@ func (p *Proxy) tryResuming(r *resumable) bool {
 	req.Client = netip.AddrFrom16(r.key.id)
 	t, id, err := p.openTunnel(ctx, r.key.node, req)
 	if err == nil {
-		if id != nil {
-			r.changeID(*id)
-		}
+		r.changeID(id)
 		r.resume(t)
-	} else if err == declined { // as release 0.4 answers too, because the request names no job
+	} else if err == declined {
 		r.Close()
 	}
 	return err != nil

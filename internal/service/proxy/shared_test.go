@@ -18,7 +18,6 @@ import (
 
 	"github.com/unum-os/unum/internal/auth/pki"
 	"github.com/unum-os/unum/internal/base/testenv"
-	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/service/endpoints"
 	"github.com/unum-os/unum/internal/service/https/router"
 	"github.com/unum-os/unum/internal/service/servicestate"
@@ -32,14 +31,13 @@ const (
 // A sharedRig is a rig whose service publishes a web port, while another service has routedHost.
 type sharedRig struct {
 	*rig
-	version clusterversion.Version
 
 	mu       sync.Mutex
 	received strings.Builder // by the service
 }
 
 func newSharedRig(t *testing.T, secure bool) *sharedRig {
-	r := &sharedRig{version: clusterversion.Newest}
+	r := new(sharedRig)
 	certs := &pki.HostCerts{CA: must(pki.NewServerCA(func() pki.Secret { return pki.Secret{1} }, must(pki.NewCA("c")).Trust()))}
 	var shared, other uint16
 	choosePorts := sync.OnceFunc(func() {
@@ -51,7 +49,6 @@ func newSharedRig(t *testing.T, secure bool) *sharedRig {
 		} else {
 			p.http, p.https = shared, other
 		}
-		p.cfg.Version = func() clusterversion.Version { return r.version }
 		p.cfg.Reserved = func(host string, _ uint32) bool { return host == reservedHost }
 		p.cfg.Router = router.New(router.Config{Log: p.cfg.Log, Routed: func(host string) bool { return host == routedHost },
 			Certificate: func(host string) (*tls.Certificate, error) { return certs.Get(host, time.Now()) },
@@ -219,23 +216,19 @@ func TestEitherSideOfASharedPortComesAndGoes(t *testing.T) {
 	}
 }
 
-func TestSharingNeedsTheClusterVersion(t *testing.T) {
+func TestOnlyPublishedWebPortsAreShared(t *testing.T) {
 	r := newSharedRig(t, false)
 	hosts, port := []servicestate.Host{{Name: "b.test"}}, []servicestate.Port{{Public: r.public, Target: 1}}
 	check := func(v servicestate.Version, want string) {
 		t.Helper()
 		if err := r.nodes[1].CheckWebPorts(context.Background(), "new", &v); !strings.Contains(fmt.Sprint(err), want) {
-			t.Errorf("%+v in a cluster of %v: got %v, want %s", v, r.version, err, want)
+			t.Errorf("%+v: got %v, want %s", v, err, want)
 		}
 	}
-	for version, want := range map[clusterversion.Version]string{clusterversion.Release04: "needs cluster version", clusterversion.Newest: "<nil>"} {
-		r.version = version
-		r.setHost(true)
-		check(servicestate.Version{Ports: port}, want)
-		check(servicestate.Version{Ports: []servicestate.Port{{Public: r.public, UDP: true}}}, "<nil>")
-		check(servicestate.Version{Ports: []servicestate.Port{{Public: 1, Target: r.public}}, HostNetwork: true}, "cannot listen")
-		r.setHost(false)
-		check(servicestate.Version{Hosts: hosts}, want)
-		check(servicestate.Version{Ports: port}, "<nil>")
-	}
+	check(servicestate.Version{Ports: port}, "<nil>")
+	check(servicestate.Version{Ports: []servicestate.Port{{Public: r.public, UDP: true}}}, "<nil>")
+	check(servicestate.Version{Ports: []servicestate.Port{{Public: 1, Target: r.public}}, HostNetwork: true}, "cannot listen")
+	r.setHost(false)
+	check(servicestate.Version{Hosts: hosts}, "<nil>")
+	check(servicestate.Version{Ports: port}, "<nil>")
 }

@@ -25,7 +25,7 @@ const (
 
 // A tunnel carries one connection between two nodes. Each direction is a sequence of chunks with their lengths, and a
 // length of 0 closes it. Once both are closed, the TLS connection can carry another. Any other end is a reset.
-// A resumable connection can also end a direction with a marker.
+// A marker suspends a direction; see resumable.
 type tunnel struct {
 	net.Conn
 	released func(reusable bool)
@@ -188,21 +188,19 @@ func (p *Proxy) dialRemote(ctx context.Context, node ids.Node, req request) (end
 	t, id, err := p.openTunnel(ctx, node, req)
 	if err != nil {
 		return nil, err
-	} else if id == nil {
-		return t, nil
 	}
-	return p.newResumable(resumeKey{node, true, *id}, t), nil
+	return p.newResumable(resumeKey{node, true, id}, t), nil
 }
 
-// openTunnel returns a tunnel in which a node has accepted a request, with the ID of a connection that can be resumed.
+// openTunnel returns a tunnel in which a node has accepted a request, with the connection's ID.
 // ctx has a deadline.
-func (p *Proxy) openTunnel(ctx context.Context, node ids.Node, req request) (_ *tunnel, id *resumeID, _ error) {
+func (p *Proxy) openTunnel(ctx context.Context, node ids.Node, req request) (_ *tunnel, id resumeID, _ error) {
 	pl, request := p.pool(node), req.append(make([]byte, 0, requestSize))
 	deadline, _ := ctx.Deadline()
 	for time.Now().Before(deadline) {
 		c, reused, err := pl.get(ctx, p.cfg.RPC, node)
 		if err != nil {
-			return nil, nil, err
+			return nil, id, err
 		}
 		c.SetDeadline(deadline)
 		var a answer
@@ -213,7 +211,7 @@ func (p *Proxy) openTunnel(ctx context.Context, node ids.Node, req request) (_ *
 			if c.Close(); reused { // the node may have restarted since
 				continue
 			}
-			return nil, nil, err
+			return nil, id, err
 		}
 		c.SetDeadline(time.Time{})
 		released := func(reusable bool) {
@@ -223,9 +221,9 @@ func (p *Proxy) openTunnel(ctx context.Context, node ids.Node, req request) (_ *
 		}
 		if a != accepted {
 			released(true)
-			return nil, nil, a
+			return nil, id, a
 		}
 		return &tunnel{Conn: c, released: released}, id, nil
 	}
-	return nil, nil, errs.E(errs.Timeout, "", node.String(), "no answer in time")
+	return nil, id, errs.E(errs.Timeout, "", node.String(), "no answer in time")
 }

@@ -10,7 +10,6 @@ import (
 	"slices"
 
 	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/service/endpoints"
 	"github.com/unum-os/unum/internal/service/https/router"
 	"github.com/unum-os/unum/internal/service/servicestate"
@@ -90,20 +89,14 @@ func (p *Proxy) CheckWebPorts(ctx context.Context, service string, v *servicesta
 		return errs.E(errs.Exists, "", "", "ports 80 and 443 are in use for host names, so a replica in the node's network cannot listen on them").
 			WithRemedy("give the service a network of its own and publish the port, or let it listen on another port")
 	}
-	var unpublished []servicestate.Port
-	for _, b := range p.webBindings() {
-		holders := table.Holders(b)
-		if publishes = publishes || slices.ContainsFunc(holders, func(s *endpoints.Service) bool { return s.Name != service }); holders == nil {
-			unpublished = append(unpublished, servicestate.Port{Public: b.Port})
-		}
-	}
-	if publishes {
-		if err := p.cfg.Version().Require(clusterversion.SharedWebPorts); err != nil {
-			return err
-		}
-	}
 	if len(users) > 0 {
 		return nil
+	}
+	var unpublished []servicestate.Port
+	for _, b := range p.webBindings() {
+		if table.Holders(b) == nil {
+			unpublished = append(unpublished, servicestate.Port{Public: b.Port})
+		}
 	}
 	err := p.CheckPorts(ctx, service, unpublished)
 	if errs.Has(err, errs.Exists) {

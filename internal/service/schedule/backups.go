@@ -47,8 +47,7 @@ func (e *entry) isBackup() bool {
 	return (e.Backup != "" || e.verifiedDestination() != "") && e.expr != nil
 }
 
-// verifiedDestination returns DEST if root's job is `unum backup verify DEST`, as unum backup schedule writes it. A field
-// of the record would not last, because a leader of release 0.4 rewrites the record for each run.
+// verifiedDestination returns DEST if root's job is `unum backup verify DEST`, as unum backup schedule writes it.
 func (e *entry) verifiedDestination() string {
 	if e.Job == nil || e.object.Owner != 0 {
 		return ""

@@ -8,7 +8,6 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/wire"
-	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/service/servicestate"
 )
@@ -22,25 +21,15 @@ const (
 	maxImageExposed = 64
 )
 
-// setMetadata gives v what the Docker Engine API shows, and returns remarks for the user.
-func (sv *Server) setMetadata(v *servicestate.Version, req *api.PutServiceRequest) (remarks []string, _ error) {
-	version, err := sv.cfg.State.View().Version()
-	if err != nil {
-		return nil, err
+// setMetadata gives v what the Docker Engine API shows.
+func setMetadata(v *servicestate.Version, req *api.PutServiceRequest) (err error) {
+	if len(v.Spec.Container.EngineSockets) > 0 && v.App.Name == "" {
+		return invalid("only a service of an application can have Docker's socket")
 	}
-	p, sockets := req.Spec.Metadata, len(v.Spec.Container.EngineSockets) > 0
-	switch missing := version.Require(clusterversion.EngineAPI); {
-	case sockets && v.App.Name == "":
-		return nil, invalid("only a service of an application can have Docker's socket")
-	case sockets && missing != nil:
-		return nil, missing
-	case missing != nil && len(p.GetLabels()) > 0: // release 0.4 accepted such a file
-		return []string{"the labels have no effect until you finalize the cluster's upgrade and apply again"}, nil
-	case missing != nil, p == nil:
-		return nil, nil
+	if p := req.Spec.Metadata; p != nil {
+		v.Spec.Metadata, err = metadataFromAPI(p, req.Program)
 	}
-	v.Spec.Metadata, err = metadataFromAPI(p, req.Program)
-	return nil, err
+	return err
 }
 
 func metadataFromAPI(p *api.ContainerMetadata, program *api.ServiceProgram) (*servicestate.Metadata, error) {

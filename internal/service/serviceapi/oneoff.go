@@ -12,7 +12,6 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/wire"
-	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/container"
 	"github.com/unum-os/unum/internal/job/jobnet"
@@ -31,10 +30,6 @@ func oneOffName(service string) string {
 // createOneOff records the temporary service of a one-off container, and returns monitor.Attach.Arguments.
 func (sv *Server) createOneOff(ctx context.Context, name string, start *api.ExecStart) (arguments int, err error) {
 	err = sv.attempt(ctx, func(ctx context.Context) error {
-		version, err := sv.cfg.State.View().Version()
-		if err = cmp.Or(err, version.Require(clusterversion.OneOffContainers)); err != nil {
-			return err
-		}
 		of, err := sv.Managed(ctx, start.Service, false)
 		if err != nil {
 			return err

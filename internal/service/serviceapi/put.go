@@ -54,8 +54,7 @@ func (sv *Server) put(ctx context.Context, req *api.PutServiceRequest) (*api.Ser
 	if err := sv.joinApp(was, &v); err != nil {
 		return nil, err
 	}
-	unlabelled, err := sv.setMetadata(&v, req)
-	if err != nil {
+	if err := setMetadata(&v, req); err != nil {
 		return nil, err
 	}
 	l, err := sv.prepare(ctx, was, &v, req)
@@ -70,7 +69,7 @@ func (sv *Server) put(ctx context.Context, req *api.PutServiceRequest) (*api.Ser
 	if err != nil {
 		return nil, err
 	}
-	remarks = slices.Concat(remarks, others.networkRemarks(req), unlabelled, failoverRemarks(was, req))
+	remarks = slices.Concat(remarks, others.networkRemarks(req), failoverRemarks(was, req))
 	sv.SetLaunch(was, &v, l)
 	s, act := was.Clone(), "update service"
 	adopted := adoptMetadata(s, &v)

@@ -3,7 +3,6 @@ package serviceapi
 import (
 	"slices"
 
-	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/proto"
@@ -12,12 +11,6 @@ import (
 
 // joinProvider is setNetwork for a version that runs in the network of another service.
 func (sv *Server) joinProvider(s *servicestate.Service, v *servicestate.Version, l *proto.Launch, req *api.PutServiceRequest) error {
-	version, err := sv.cfg.State.View().Version()
-	if err != nil {
-		return err
-	} else if err := version.Require(clusterversion.SharedNetworks); err != nil {
-		return err
-	}
 	others, err := sv.siblings(s, req)
 	if err != nil {
 		return err

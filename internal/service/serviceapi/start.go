@@ -20,7 +20,7 @@ func (sv *Server) Start(ctx context.Context, req *api.StartServiceRequest) (resp
 		}
 		resp = &api.ServiceChange{Version: s.Current.Number, Failures: s.Failure.Count}
 		if s.Wanted == 0 && s.Resume == nil {
-			resp.Remarks = []string{"release 0.4 did not record how many replicas " + s.Name + " had, so one starts"}
+			resp.Remarks = []string{"it is not recorded how many replicas " + s.Name + " had, so one starts"}
 		}
 		if rollout.Resume(s) {
 			resp.Differences = []string{"starts"}
