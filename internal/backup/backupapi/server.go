@@ -69,12 +69,8 @@ type Server struct {
 // New creates the Server.
 func New(cfg Config) *Server { return &Server{cfg: cfg} }
 
-const (
-	// stepLimit bounds a read barrier or one change of the cluster state. It outlasts an election.
-	stepLimit = 30 * time.Second
-	// rulesPoll is the pause while a restore waits for the nodes of a new cluster to declare their rule version.
-	rulesPoll = 100 * time.Millisecond
-)
+// stepLimit bounds a read barrier or one change of the cluster state. It outlasts an election.
+const stepLimit = 30 * time.Second
 
 // admit brings the replica up to date, and refuses all but administrators.
 func (s *Server) admit(ctx context.Context, what string) error {
@@ -238,11 +234,6 @@ func (s *Server) bounded(do proposer) proposer {
 		ctx, cancel := context.WithTimeout(ctx, stepLimit)
 		defer cancel()
 		res, err := do(ctx, c)
-		for errs.Has(err, errs.NotSupported) && clock.Sleep(ctx, rulesPoll) {
-			if info, _ := s.cfg.State.View().Info(); info.Rules >= c.Rules {
-				res, err = do(ctx, c)
-			}
-		}
 		if err != nil {
 			return nil, err
 		}

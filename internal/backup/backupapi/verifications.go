@@ -28,7 +28,7 @@ type verification struct {
 	Damaged       []string `cbor:"6,keyasint,omitempty"` // sorted IDs
 }
 
-// verifications has them by destination. It is not part of record, from which release 0.4 would drop it.
+// verifications has them by destination.
 type verifications map[string]verification
 
 // add returns the verifications with another report, and without destinations that known lacks. Damage is forgotten

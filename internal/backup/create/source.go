@@ -10,7 +10,6 @@ import (
 	"github.com/unum-os/unum/internal/backup/repo"
 	"github.com/unum-os/unum/internal/backup/volumeio"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/archive"
 )
@@ -33,10 +32,6 @@ func (s *source) Capture(ctx context.Context, snapshot string, secrets bool) (*r
 	if err != nil {
 		return nil, err
 	}
-	indexed, err := s.cluster.Has(ctx, clusterversion.IndexedBackups)
-	if err != nil {
-		return nil, err
-	}
 	document, exported, err := exportDefinitions(ctx, s.cluster.Client, snapshot, secrets)
 	if err != nil {
 		return nil, err
@@ -47,7 +42,7 @@ func (s *source) Capture(ctx context.Context, snapshot string, secrets bool) (*r
 	for _, node := range exported.Without {
 		s.progress.Notef("no answer from %v: the last few seconds of changes made there may be missing from the backup", ids.Node(node))
 	}
-	out := &repo.Capture{Mount: s.cluster.Mount, Definitions: document, Indexed: indexed, Paths: map[uint32]string{}}
+	out := &repo.Capture{Mount: s.cluster.Mount, Definitions: document, Paths: map[uint32]string{}}
 	for _, v := range exported.Volumes {
 		out.Snapshots = append(out.Snapshots, toSnapshot(v.Snapshot, v.Id))
 		out.Paths[v.Id] = strings.TrimPrefix(string(v.Path), "/")

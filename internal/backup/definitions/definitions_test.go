@@ -313,3 +313,18 @@ func FuzzRestore(f *testing.F) {
 		}
 	})
 }
+
+// Only the version keeps an older release from restoring a document without the parts that it does not know.
+func TestDocumentHasTheClusterVersion(t *testing.T) {
+	same(t, "version", original(t).export(nil).Rules, state.Rules)
+}
+
+// A backup of release 0.4 names an older version, and has the lease of a roll if it was taken during one. That would
+// block a roll of the new cluster.
+func TestOldDocumentIsRestored(t *testing.T) {
+	old, r := original(t), fresh(t)
+	doc := old.export(&old.key)
+	doc.Rules, doc.Keys = 2, append(doc.Keys, state.Put{Key: catalog.RollKey, Value: []byte("{}")})
+	must(r.restore(doc))
+	checkRestored(t, r, doc)
+}

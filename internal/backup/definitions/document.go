@@ -22,12 +22,12 @@ import (
 // magic and a byte with the version precede a document's CBOR. Its SHA-256 follows.
 const magic = "unum-definitions"
 
-// version is that of the format. Content that an older release must not ignore belongs in Document.features instead.
+// version is that of the format. Document.Rules keeps an older release from ignoring content that it does not know.
 const version = 1
 
 // Document holds the definitions of a cluster.
 type Document struct {
-	Rules uint8               `cbor:"1,keyasint"` // the cluster version that the content needs; see exporter.version
+	Rules uint8               `cbor:"1,keyasint"` // the cluster's version, which a cluster needs to restore the document
 	Mount string              `cbor:"2,keyasint"`
 	Nodes map[ids.Node]string `cbor:"3,keyasint,omitempty"` // host names
 	Taken int64               `cbor:"4,keyasint"`           // Unix nanoseconds; it tells equal documents of different backups apart

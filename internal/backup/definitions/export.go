@@ -59,7 +59,7 @@ type exporter struct {
 // Export returns a cluster's definitions.
 func Export(src Source) (*Document, error) {
 	e := &exporter{Source: src, scheduled: map[[16]byte]bool{}, members: map[ids.Node]state.Member{}, listed: map[ids.Volume]state.Volume{}}
-	for _, step := range []func() error{e.cluster, e.users, e.keys, e.volumes, e.shares, e.accessKeys, e.objects, e.jobs, e.version} {
+	for _, step := range []func() error{e.cluster, e.users, e.keys, e.volumes, e.shares, e.accessKeys, e.objects, e.jobs} {
 		if err := step(); err != nil {
 			return nil, err
 		}
@@ -84,7 +84,7 @@ func (e *exporter) cluster() error {
 	if err != nil {
 		return err
 	}
-	e.doc = Document{Mount: e.Mount, NextJob: info.NextJob, Nodes: map[ids.Node]string{}}
+	e.doc = Document{Rules: info.Rules, Mount: e.Mount, NextJob: info.NextJob, Nodes: map[ids.Node]string{}}
 	members, err := e.View.Members()
 	for _, m := range members {
 		if e.members[m.ID] = m; m.Role == state.RoleStore {

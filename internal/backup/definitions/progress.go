@@ -11,7 +11,6 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/cluster/objects"
-	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/fs/archive"
 )
@@ -57,7 +56,7 @@ func (r *Restore) progress() (objects.Record[progress], error) {
 
 func (r *Restore) advance(ctx context.Context, p *objects.Record[progress], to stage, act string) error {
 	propose := func(ctx context.Context, c state.Command) (*state.Result, error) {
-		c.Rules = max(queuestate.RestoreRules, r.Doc.Rules) // refuses older nodes before anything has changed
+		c.Rules = max(c.Rules, r.Doc.Rules) // refuses a cluster of an older version before anything has changed
 		return r.AsCaller(ctx, c)
 	}
 	p.Value = progress{Document: r.Doc.sum, Stage: to}

@@ -76,9 +76,6 @@ func (r *Restore) Check(ctx context.Context) error {
 	if err != nil || p.Value.Stage == finishing {
 		return err
 	}
-	if err := r.checkVersion(); err != nil {
-		return err
-	}
 	for _, v := range r.Doc.Volumes {
 		if err := (datapolicy.Rules{View: r.View}).CheckStorage(v.Name, v.Settings.Require); err != nil {
 			return err
@@ -94,7 +91,7 @@ func (r *Restore) Begin(ctx context.Context) (filesDone bool, _ error) {
 	if err != nil || p.Value.Stage == finishing {
 		return err == nil, err
 	}
-	if err := cmp.Or(r.checkVersion(), r.checkUnused(ctx, p.Value.Stage == receiving)); err != nil {
+	if err := r.checkUnused(ctx, p.Value.Stage == receiving); err != nil {
 		return false, err
 	}
 	if err := r.advance(ctx, &p, receiving, "begin restore"); err != nil {
@@ -204,7 +201,7 @@ func (r *Restore) users(ctx context.Context) error {
 
 func (r *Restore) keys(ctx context.Context) error {
 	return each(ctx, r.Doc.Keys, func(k state.Put) error {
-		if transientKey(k.Key) { // release 0.4 backs up the keys that it does not know
+		if transientKey(k.Key) { // a backup of release 0.4 has those that it did not know
 			return nil
 		}
 		if k.Key == ipam.PoolKey {

@@ -17,7 +17,6 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
-	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/state"
@@ -56,18 +55,13 @@ func (quiet) Infof(string, ...any) {}
 
 // newRig returns a cluster whose node has these lines in /etc/passwd. Its key and inode numbers follow from the name.
 func newRig(t testing.TB, host, passwd string) *rig {
-	return newRigAt(t, clusterversion.Newest, host, passwd)
-}
-
-// newRigAt is newRig for a cluster of some version.
-func newRigAt(t testing.TB, v clusterversion.Version, host, passwd string) *rig {
 	db := must(pebble.Open("", &pebble.Options{FS: vfs.NewMem(), Logger: quiet{pebble.DefaultLogger}}))
 	t.Cleanup(func() { db.Close() })
 	base := ids.Inode(host[0]) * 100
 	r := &rig{t: t, db: db, key: sha256.Sum256([]byte(host)), network: "192.0.2.", settings: map[ids.Volume]catalog.VolumeSettings{},
 		inodes: map[string]ids.Inode{"/": ids.RootInode, "/a/v": base + 1, "/pub": base + 2, "disk.img": base + 3}}
 	r.admin(state.Command{Init: &state.Init{ClusterID: [16]byte{1}, Name: host, CACert: []byte("pem"), Hostname: host, Addr: "192.0.2.1:1", Key: state.KeyHash{1}, Now: now.UnixNano()}})
-	r.node(state.Command{UpdateMember: &state.UpdateMember{Node: 1, Rules: uint8(v)}})
+	r.node(state.Command{UpdateMember: &state.UpdateMember{Node: 1, Rules: state.Rules}})
 	accounts := idmap.Accounts{idmap.Parse(passwd)}
 	r.node(state.Command{PutPeople: &state.PutPeople{Table: wire.MustMarshal(must(idmap.Table{}.Enter(1, accounts, true, false))), Accounts: wire.MustMarshal(accounts)}})
 	return r

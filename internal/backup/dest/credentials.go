@@ -16,7 +16,7 @@ type Credentials struct {
 	Proxy string
 }
 
-// proxyLine begins the line of Proxy. Release 0.4 refuses unknown variables, but skips comments.
+// proxyLine begins the line of Proxy.
 const proxyLine = "#unum-proxy="
 
 // proxyURL returns the proxy for the endpoint, or nil.

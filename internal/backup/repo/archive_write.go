@@ -48,7 +48,7 @@ func (c *creator) newArchiveWriter(ctx context.Context, a *Archive) (*archiveWri
 }
 
 // writeBytes stores a small archive. Its tags are random, so that they confirm no guess of a secret.
-func (c *creator) writeBytes(ctx context.Context, a *Archive, format int, data []byte, limit int) error {
+func (c *creator) writeBytes(ctx context.Context, a *Archive, data []byte, limit int) error {
 	if len(data) > limit {
 		return errs.E(errs.TooLarge, "write", a.Dir, "it exceeds the limits of the format")
 	}
@@ -56,12 +56,10 @@ func (c *creator) writeBytes(ctx context.Context, a *Archive, format int, data [
 	if err != nil {
 		return err
 	}
-	tags, kind := sha256.New(), kindRaw
+	tags := sha256.New()
 	tags.Write([]byte(rand.Text()))
-	if format == formatIndexed {
-		kind, w.index.Copied = kindCompressed, true
-	}
-	if w.index.Parts, err = w.writeParts(ctx, bytes.NewReader(data), tags, kind); err != nil {
+	w.index.Copied = true
+	if w.index.Parts, err = w.writeParts(ctx, bytes.NewReader(data), tags, kindCompressed); err != nil {
 		return err
 	}
 	return w.commit(ctx, a)
@@ -71,12 +69,11 @@ func (c *creator) writeBytes(ctx context.Context, a *Archive, format int, data [
 // omitted has the paths that the stream lacks.
 func (c *creator) write(ctx context.Context, a *Archive, stream io.Reader, omitted *omissions) error {
 	w, err := c.newArchiveWriter(ctx, a)
-	if err == nil && c.pending.Format == formatIndexed {
-		if err = w.writeIndexed(ctx, stream); err == nil {
-			err = w.writeSeal(ctx, len(*omitted) > 0)
-		}
-	} else if err == nil {
-		w.index.Parts, err = w.writeParts(ctx, stream, sha256.New(), kindRaw)
+	if err == nil {
+		err = w.writeIndexed(ctx, stream)
+	}
+	if err == nil {
+		err = w.writeSeal(ctx, len(*omitted) > 0)
 	}
 	if err != nil {
 		return err
@@ -175,9 +172,7 @@ func (w *archiveWriter) writeParts(ctx context.Context, stream io.Reader, tags h
 
 // writePart stores a part, and its copy if it has one. previous is the tag of the part before it.
 func (w *archiveWriter) writePart(ctx context.Context, p *part, previous string, data []byte) (err error) {
-	if p.kind != kindRaw {
-		data = w.framing(w.index.Dir, *p, previous).compress(data)
-	}
+	data = w.framing(w.index.Dir, *p, previous).compress(data)
 	if data, err = w.Recipients.encrypt(data); err != nil {
 		return err
 	}

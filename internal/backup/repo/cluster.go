@@ -28,7 +28,6 @@ type Capture struct {
 	Snapshots   []Snapshot
 	Paths       map[uint32]string // of the volumes' mount points, relative to Mount
 	Definitions []byte
-	Indexed     bool     // the cluster has clusterversion.IndexedBackups
 	Skipped     []uint32 // volumes without a snapshot, because they are lost or not created yet
 	Lost        []Volume // those of Skipped that were mounted; Path is empty if it is unknown
 }

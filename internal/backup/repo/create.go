@@ -163,6 +163,9 @@ func (c *creator) resume(ctx context.Context) (err error) {
 
 // obstacle says why an unfinished backup cannot be resumed, or returns "".
 func (c *creator) obstacle(ctx context.Context, m *Manifest) (string, error) {
+	if m.Format < formatIndexed {
+		return "it was started in a format that this release only reads", nil
+	}
 	if m.Cluster != c.cluster.ID() || m.Recipients != c.Recipients.hash || c.Full && !m.Full() {
 		return "it was started with other options or by another cluster", nil
 	}

@@ -3,9 +3,9 @@ package repo
 import (
 	"bytes"
 	"context"
+	"crypto/sha256"
 	"fmt"
 	"io"
-	"path"
 	"slices"
 	"strings"
 	"testing"
@@ -90,36 +90,20 @@ func TestResume(t *testing.T) {
 	r.restorable()
 }
 
-// A backup that was begun before the upgrade was finalized is finished in its format, and its chain is continued.
-func TestChainsAcrossFormats(t *testing.T) {
-	r := newRig(t).encrypted()
-	r.raw = true
-	r.backUp()
-	r.interrupt(errs.Unavailable)
-	r.raw = false
-	m := r.backUp()
-	for _, name := range r.objects("") {
-		isNew := !strings.HasSuffix(name, ".json") && new(part).UnmarshalText([]byte(path.Base(name))) != nil ||
-			strings.HasSuffix(name, string(kindCompressed)) || partKind(path.Ext(name)).describesArchive() || bytes.HasPrefix(r.object(name), []byte(`{"unum_backup": 2`))
-		if isNew != strings.Contains(name, m.ID) && !strings.HasPrefix(name, ".") {
-			t.Errorf("%s has format 2: %v", name, isNew)
-		}
-	}
-	if r.raw = true; lengths(m) != "3 3" || !r.backUp().Full() {
-		t.Errorf("chains of %s, or a backup of format 1 needs one of format 2", lengths(m))
-	}
-	r.restorable()
-}
-
 func TestResumeWithAnotherStream(t *testing.T) {
 	r := newRig(t).encrypted()
 	r.backUp()
-	c := creator{Repository: r.Repository, CreateOptions: r.options, lock: must(r.store.Lock(t.Context())), pending: new(Manifest)}
+	c := creator{Repository: r.Repository, CreateOptions: r.options, lock: must(r.store.Lock(t.Context()))}
 	a, stream := Archive{Dir: "data/x/"}, bytes.Repeat([]byte("a"), 20000)
-	check(c.write(t.Context(), &a, bytes.NewReader(stream), new(omissions)))
+	write := func() {
+		w := must(c.newArchiveWriter(t.Context(), &a))
+		w.index.Parts = must(w.writeParts(t.Context(), bytes.NewReader(stream), sha256.New(), kindCompressed))
+		check(w.commit(t.Context(), &a))
+	}
+	write()
 	damages["truncated"](r, r.objects(a.Dir)[0])
 	stream[9000], stream = 'b', stream[:4*4096]
-	check(c.write(t.Context(), &a, bytes.NewReader(stream), new(omissions)))
+	write()
 	if !bytes.Equal(must(r.readBytes(t.Context(), a, r.keys, maxPart)), stream) || len(r.objects(a.Dir)) != 5 {
 		t.Errorf("the archive has parts of the earlier stream: %v", r.objects(a.Dir))
 	}

@@ -17,7 +17,7 @@
 //	data/ID/ARCHIVE/N-SIZE-TAG-SUM.seal       a part of a volume archive's seal (seal.go)
 //	data/ID/ARCHIVE/PART.copy                 of each part of a file index, a seal or a small archive
 //
-// A cluster writes format 1 until it has clusterversion.IndexedBackups. A chain can have archives of both formats.
+// Format 1 is only read. A chain can have archives of both formats.
 //
 // There are two ways to read a volume. Backup.ReadChain streams whole parts, and stops at any damage. Backup.OpenChain
 // reads single frames (stream.go, part_read.go), and loses only the damaged ones. Open and OpenChain replace a damaged

@@ -81,7 +81,7 @@ func (c *creator) sendOmitting(ctx context.Context, volume string, chain *Chain)
 		chain.Omitted = nil
 		return nil
 	}
-	return c.writeBytes(ctx, chain.Omitted, c.pending.Format, list, maxOmitted)
+	return c.writeBytes(ctx, chain.Omitted, list, maxOmitted)
 }
 
 // omissions is a list of paths, each followed by a zero byte. The empty path stands for those that did not fit.

@@ -19,7 +19,7 @@ func (c *creator) plan(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	m := &Manifest{ID: id, Time: now, Cluster: c.cluster.ID(), Recipients: c.Recipients.hash,
+	m := &Manifest{ID: id, Format: formatIndexed, Time: now, Cluster: c.cluster.ID(), Recipients: c.Recipients.hash,
 		Contents: Archive{Dir: archiveDir(id, contentsName)}, Definitions: Archive{Dir: archiveDir(id, definitionsName)}}
 	c.progress.Begin("taking snapshots", 0)
 	// A failed run may have had the same ID, and its snapshot keeps the name while it is being deleted.
@@ -27,14 +27,11 @@ func (c *creator) plan(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if state.Indexed {
-		m.Format = formatIndexed
-	}
 	slices.SortFunc(state.Snapshots, func(a, b Snapshot) int { return cmp.Compare(state.Paths[a.Number], state.Paths[b.Number]) })
 	c.snapshots, m.Skipped, m.Lost = append(c.snapshots, state.Snapshots...), state.Skipped, len(state.Lost)
 	table := &contents{ID: id, Mount: state.Mount, Definitions: checksum(state.Definitions), Lost: state.Lost}
 	for _, s := range state.Snapshots {
-		base, err := c.base(ctx, m, s)
+		base, err := c.base(ctx, s)
 		if err != nil {
 			return err
 		}
@@ -49,10 +46,10 @@ func (c *creator) plan(ctx context.Context) error {
 	if !table.valid() {
 		return errs.E(errs.Unavailable, "", "", "the mount point of a volume cannot be determined now").WithRemedy("unum volume list")
 	}
-	if err := c.writeBytes(ctx, &m.Contents, m.Format, encode(table), maxManifest); err != nil {
+	if err := c.writeBytes(ctx, &m.Contents, encode(table), maxManifest); err != nil {
 		return err
 	}
-	if err := c.writeBytes(ctx, &m.Definitions, m.Format, state.Definitions, maxDefinitions); err != nil {
+	if err := c.writeBytes(ctx, &m.Definitions, state.Definitions, maxDefinitions); err != nil {
 		return err
 	}
 	if err := c.savePlan(ctx, m); err != nil {
@@ -78,7 +75,7 @@ func (c *creator) nextID(ctx context.Context, now time.Time) (string, error) {
 }
 
 // base returns the chain that a volume's next archive extends, or nothing if that must be a full one.
-func (c *creator) base(ctx context.Context, next *Manifest, s Snapshot) ([]Archive, error) {
+func (c *creator) base(ctx context.Context, s Snapshot) ([]Archive, error) {
 	if c.latest == nil || c.Full {
 		return nil, nil
 	}
@@ -88,8 +85,6 @@ func (c *creator) base(ctx context.Context, next *Manifest, s Snapshot) ([]Archi
 		why = "another cluster made the last backup"
 	case c.latest.Recipients != c.Recipients.hash:
 		why = "the recipients have changed"
-	case c.latest.Format > next.Format:
-		why = "the last backup has a format that this cluster's version lacks"
 	case chain == nil:
 		why = "the last backup does not have it"
 	case chain.Omitted != nil:

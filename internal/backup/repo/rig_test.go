@@ -71,7 +71,7 @@ type rig struct {
 	options CreateOptions
 	keys    Identities
 	notes   string
-	raw     bool   // the cluster lacks clusterversion.IndexedBackups
+	raw     bool   // Create leaves backups of format 1
 	sizes   [2]int // of parts and frames
 
 	id       string
@@ -144,7 +144,7 @@ func (r *rig) Capture(ctx context.Context, name string, secrets bool) (*Capture,
 		}
 	}
 	r.captured[name] = slices.Clone(r.files)
-	return &Capture{Mount: "/unum", Indexed: !r.raw, Skipped: r.skipped, Paths: map[uint32]string{3: "private"}, Definitions: fmt.Append(nil, "private ", name, secrets),
+	return &Capture{Mount: "/unum", Skipped: r.skipped, Paths: map[uint32]string{3: "private"}, Definitions: fmt.Append(nil, "private ", name, secrets),
 		Snapshots: slices.DeleteFunc(must(r.Snapshots(ctx)), func(s Snapshot) bool { return s.Name != name })}, nil
 }
 

@@ -5,8 +5,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/control/api"
 )
 
@@ -29,17 +27,6 @@ func NewCluster(ctx context.Context, client *api.Client) (*Cluster, error) {
 		return nil, err
 	}
 	return &Cluster{client, status.Cluster, status.Mount}, nil
-}
-
-// Has reports whether the cluster's version has a feature.
-func (c *Cluster) Has(ctx context.Context, f clusterversion.Feature) (bool, error) {
-	ctx, cancel := context.WithTimeout(ctx, QueryLimit)
-	defer cancel()
-	status, err := c.Client.Upgrades.Status(ctx, &api.UpgradeStatusRequest{})
-	if errs.Has(err, errs.NotSupported) { // a daemon of release 0.4
-		return false, nil
-	}
-	return clusterversion.Version(status.GetClusterVersion()).Has(f), err
 }
 
 // Volumes returns the cluster's volumes by name.

@@ -62,8 +62,5 @@ func CheckDestination(ctx context.Context, c *api.Client, volume, destination, e
 	ctx, cancel := context.WithTimeout(ctx, volumeTimeout)
 	defer cancel()
 	_, err := c.Endorsed.Check(ctx, &api.CheckDestinationRequest{Volume: api.Text(volume), Destination: api.Text(destination), Endpoint: api.Text(endpoint)})
-	if errs.Has(err, errs.NotSupported) { // an older daemon, in whose cluster no volume has a requirement
-		return nil
-	}
 	return err
 }
