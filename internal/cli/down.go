@@ -41,7 +41,7 @@ func handOver(ctx context.Context) error {
 		return err
 	})
 	if errs.Has(err, errs.NotSupported) {
-		err = errs.E(errs.NotSupported, "hand over", "", "the running daemon cannot hand /unum over to the next one: /unum is not mounted, or the daemon is too old (release 0.4 needs Linux 6.9 for that)").
+		err = errs.E(errs.NotSupported, "hand over", "", "the running daemon cannot hand /unum over to the next one: /unum is not mounted, or the daemon is too old").
 			WithRemedy("unum down --drain, then unum up -d: jobs move or end, and other programs that use /unum get errors")
 	}
 	return err

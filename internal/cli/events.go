@@ -108,7 +108,7 @@ func eventLine(p *api.ClusterEvent) string {
 	return fmt.Sprintf("%s  %-17s  %s\n", e.Time.Format(time.DateTime), e.Kind, e.Summary())
 }
 
-// jobHistory returns a job's freezes and restarts, for unum why. An older daemon has none.
+// jobHistory returns a job's freezes and restarts, for unum why.
 func jobHistory(ctx context.Context, c *api.Client, job uint64) (text string) {
 	resp, _ := c.Events.List(ctx, &api.ListEventsRequest{Job: job})
 	for i, e := range resp.GetEvents() {

@@ -3,7 +3,6 @@ package cli
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -99,10 +98,6 @@ The output is a list of shell variables, which S3 clients read from the environm
 					ReadOnly: readOnly, Shares: apiTexts(shares)})
 				if err != nil {
 					return err
-				}
-				if readOnly && !r.Key.ReadOnly || len(shares) > 0 && len(r.Key.Shares) == 0 {
-					_, err := c.Shares.RevokeKey(ctx, &api.RevokeAccessKeyRequest{Id: r.Key.Id})
-					return errors.Join(errs.E(errs.NotSupported, "create access key", "", "the daemon is too old to limit a key"), err)
 				}
 				warnIfReadable(os.Stderr, os.Stdout)
 				k := toAccessKeyJSON(r.Key)

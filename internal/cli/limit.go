@@ -104,8 +104,6 @@ func changeLimit(ctx context.Context, c *api.Client, now *api.UserLimitsResponse
 	case remove:
 		_, err := c.Record.Delete(ctx, &api.DeleteRequest{Key: l.Key, Expect: &l.Revision})
 		return err
-	case !now.Enforced:
-		return errs.E(errs.NotSupported, "", "", "limits are available once all server nodes run this release").WithRemedy("unum nodes; upgrade or remove the others")
 	}
 	limit, err := userlimit.Change(l.Limit, changes)
 	if err != nil {

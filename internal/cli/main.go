@@ -33,6 +33,7 @@ import (
 	"github.com/unum-os/unum/internal/cli/txcmd"
 	"github.com/unum-os/unum/internal/cli/upgradecmd"
 	"github.com/unum-os/unum/internal/cli/vmcmd"
+	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/job/driver/process"
 	"github.com/unum-os/unum/internal/job/driver/wasm/wasi"
@@ -92,8 +93,9 @@ the cheapest node: the one where it is slowed least and slows other jobs least.`
 		}
 		root.AddCommand(cmds...)
 	}
-	group("cluster", "Set up a cluster", upCommand(), tokenCommand(), joinCommand(), witnessCommand(), downCommand(),
-		leaveCommand(), removeCommand(), rekeyCommand(), recoverCommand(), patienceCommand(), maintenanceCommand(), upgradecmd.Command(thisMachine), diskCommand(), lab.Command(labHooks()))
+	group("cluster", "Set up a cluster", upCommand(), tokenCommand(), joinCommand(), witnessCommand(), allowOldDaemon(downCommand()),
+		leaveCommand(), removeCommand(), rekeyCommand(), recoverCommand(), patienceCommand(), maintenanceCommand(), allowOldDaemon(upgradecmd.Command(thisMachine)), diskCommand(),
+		allowOldDaemon(lab.Command(labHooks())))
 	group("jobs", "Run and control jobs", append(lightCommands(), eachCommand(), psCommand(), logsCommand(),
 		attachCommand(), waitCommand(), killCommand(), checkpointCommand(), restoreCommand(), imagecmd.Command())...)
 	group("queue", "Queue jobs", slices.Concat(submitCommands(), queueCommands(), slurmCommands())...)
@@ -130,6 +132,12 @@ the cheapest node: the one where it is slowed least and slows other jobs least.`
 		return nil
 	}
 	return root
+}
+
+// allowOldDaemon lets a command and its subcommands reach a daemon that all others refuse as too old.
+func allowOldDaemon(cmd *cobra.Command) *cobra.Command {
+	cmd.PersistentPreRun = func(c *cobra.Command, _ []string) { c.SetContext(api.AllowOldDaemon(c.Context())) }
+	return cmd
 }
 
 // lightCommands stand for the subcommands that the front end serves before the core

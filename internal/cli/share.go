@@ -62,9 +62,6 @@ serves it on that address, and another takes over if it fails.`,
 				if err != nil {
 					return err
 				}
-				if r.Share.Public != s.Public || len(r.Share.Cors) != len(s.Cors) {
-					return errs.E(errs.NotSupported, "add share", seen(args[0]), "the share was added without --public and --cors, because the daemon is too old")
-				}
 				warnOfShare(r.Share)
 				if asJSON {
 					return cmdenv.JSON(os.Stdout, view.ToShareJSON(r.Share))

@@ -19,7 +19,6 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/schedulecmd"
-	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/view"
 	"github.com/unum-os/unum/internal/job/frontend"
@@ -189,11 +188,6 @@ func (f *scheduleFlags) submit(ctx context.Context, in invocation, c *api.Client
 
 // storeCredentials puts a bucket's credentials into a secret, and gives that to the job.
 func (f *scheduleFlags) storeCredentials(ctx context.Context, in invocation, c *api.Client) error {
-	if f.appendOnly {
-		if err := requireFeature(ctx, c, clusterversion.AppendOnlySchedules); err != nil {
-			return err
-		}
-	}
 	if _, err := f.submit(ctx, in, c, true); err != nil { // a refused schedule must not change the secret of an existing one
 		return err
 	}
@@ -206,15 +200,4 @@ func (f *scheduleFlags) storeCredentials(ctx context.Context, in invocation, c *
 	}
 	_, err := c.Secrets.Set(ctx, &api.SetSecretRequest{Name: name, Value: f.credentials.File()})
 	return err
-}
-
-// requireFeature refuses a job that a node with the previous release could not run.
-func requireFeature(ctx context.Context, c *api.Client, feature clusterversion.Feature) error {
-	status, err := c.Upgrades.Status(ctx, &api.UpgradeStatusRequest{})
-	if errs.Has(err, errs.NotSupported) { // a daemon of release 0.4
-		return clusterversion.Release04.Require(feature)
-	} else if err != nil {
-		return err
-	}
-	return clusterversion.Version(status.ClusterVersion).Require(feature)
 }

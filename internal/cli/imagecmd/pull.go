@@ -13,9 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/units"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
-	"github.com/unum-os/unum/internal/cli/servicecmd"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
-	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/frontend"
 	"github.com/unum-os/unum/internal/job/rootfs/registry"
 	"github.com/unum-os/unum/internal/job/rootfs/userstore"
@@ -113,11 +111,6 @@ func locateCommand() *cobra.Command {
 		Hidden:  true,
 		Args:    cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if mounts, _ := cmd.Flags().GetBool("mounts"); mounts {
-				if err := requireMounts(cmd.Context()); err != nil {
-					return err
-				}
-			}
 			r := request{platform: args[1], complete: complete}
 			if progress {
 				r.progress = os.NewFile(3, "progress")
@@ -129,17 +122,9 @@ func locateCommand() *cobra.Command {
 			return err
 		},
 	}
-	cmd.Flags().Bool("mounts", false, "refuse a daemon that would ignore mounts")
 	cmd.Flags().BoolVar(&complete, "complete", false, "fetch what an earlier release did not store")
 	cmd.Flags().BoolVar(&progress, "progress", false, "show the progress on descriptor 3")
 	return cmd
-}
-
-// requireMounts is here because the front end has no client for the control API.
-func requireMounts(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, usesLimit)
-	defer cancel()
-	return cmdenv.Connect(ctx, func(c *api.Client) error { return servicecmd.RequireAPI(ctx, c, "--mount") })
 }
 
 func loginCommand() *cobra.Command {

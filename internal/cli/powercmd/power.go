@@ -94,7 +94,7 @@ func run(f func(*cobra.Command, api.PowerClient, []string) error) func(*cobra.Co
 	return cmdenv.Run(func(cmd *cobra.Command, c *api.Client, args []string) error {
 		err := f(cmd, c.Power, args)
 		if errs.Has(err, errs.NotSupported) {
-			return errs.E(errs.NotSupported, "", "", "%s", errs.Line(err)).WithRemedy("run the command on a server node, once all nodes have this version")
+			return errs.E(errs.NotSupported, "", "", "%s", errs.Line(err)).WithRemedy("run the command on a server node")
 		}
 		return err
 	})

@@ -61,9 +61,6 @@ func (in *invocation) resolve(req *api.PutServiceRequest) error {
 }
 
 func (in *invocation) put(req *api.PutServiceRequest, merge []string) error {
-	if err := RequireSpec(in.ctx, in.daemon, req.Spec); err != nil {
-		return err
-	}
 	if req.Program == nil {
 		if err := in.resolve(req); err != nil {
 			return err

@@ -16,9 +16,6 @@ import (
 func (in *invocation) user() app.User { return app.User{Daemon: in.daemon, UID: uint32(os.Geteuid())} }
 
 func (in *invocation) applyApp(a *compose.App, o app.Options, data appfiles.Choice) error {
-	if err := RequireAPI(in.ctx, in.daemon, "most of a Compose file"); err != nil {
-		return err
-	}
 	data.Time = time.Now()
 	plan, err := in.user().Plan(in.ctx, a, app.Local{Daemon: in.daemon, Data: &data}, o)
 	if err != nil {

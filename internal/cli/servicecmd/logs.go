@@ -51,9 +51,6 @@ func (in *invocation) printLogs(labels map[string]string, flags logFlags) error 
 			return errs.E(errs.Invalid, "", "--tail", "want a number of lines or all, not %q", *flags.tail)
 		}
 		req.Tail = new(uint32(n))
-		if err := RequireAPI(in.ctx, in.daemon, "--tail"); err != nil {
-			return err
-		}
 	}
 	stdout, stderr := &prefixer{w: in.out}, &prefixer{w: in.errOut}
 	show := func(p *api.ServiceOutput) error {

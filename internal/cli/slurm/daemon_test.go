@@ -35,8 +35,8 @@ type daemon struct {
 	requests  []string
 	submitted *api.SubmitRequest
 	keys      map[string]*api.Key
-	site      *api.SiteResponse // nil: the daemon is of release 0.3
-	onChange  func()            // may be nil
+	site      *api.SiteResponse
+	onChange  func() // may be nil
 }
 
 // Jobs for which Change fails.
@@ -46,7 +46,7 @@ const (
 )
 
 func serve(t *testing.T, entries ...*api.QueueEntry) *daemon {
-	d, path := &daemon{entries: entries, keys: map[string]*api.Key{}}, filepath.Join(t.TempDir(), "socket")
+	d, path := &daemon{entries: entries, site: new(api.SiteResponse), keys: map[string]*api.Key{}}, filepath.Join(t.TempDir(), "socket")
 	t.Setenv("UNUM_SOCKET", path)
 	s, calls := socket.New(socket.Config{Path: path, Log: slog.New(slog.NewTextHandler(io.Discard, nil))}), api.NewServer(0)
 	s.HandleHTTP2(calls.Serve)
@@ -132,9 +132,7 @@ func (d *daemon) Nodes(context.Context, *api.QueueNodesRequest) (*api.QueueNodes
 }
 
 func (d *daemon) Site(context.Context, *api.SiteRequest) (site *api.SiteResponse, err error) {
-	if d.locked(func() { site = d.site }); site == nil {
-		return nil, errs.E(errs.NotSupported, "", "", "unknown method")
-	}
+	d.locked(func() { site = d.site })
 	return site, nil
 }
 
@@ -170,10 +168,6 @@ type nodeServer struct {
 func (s nodeServer) Undrain(_ context.Context, req *api.UndrainRequest) (*api.UndrainResponse, error) {
 	s.daemon.record(req)
 	return &api.UndrainResponse{}, nil
-}
-
-func (nodeServer) Version(context.Context, *api.VersionRequest) (*api.VersionResponse, error) {
-	return &api.VersionResponse{Major: api.Major, Minor: api.Minor}, nil
 }
 
 func (nodeServer) Loads(context.Context, *api.LoadsRequest) (*api.LoadsResponse, error) {

@@ -13,21 +13,16 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/hostlist"
-	"github.com/unum-os/unum/internal/cli/submit"
 	"github.com/unum-os/unum/internal/control/api"
 )
 
-// site returns the partitions, reservations and licences. A daemon of release 0.3 has none.
+// site returns the partitions, reservations and licences.
 func (c *call) site(ctx context.Context) (site *api.SiteResponse, err error) {
 	err = c.ask(ctx, func(ctx context.Context) (err error) {
 		site, err = c.client.Queue.Site(ctx, &api.SiteRequest{})
 		return err
 	})
-	if errs.Has(err, errs.NotSupported) {
-		return new(api.SiteResponse), nil
-	}
 	return site, err
 }
 
@@ -65,9 +60,6 @@ func (c *call) changeSite(ctx context.Context, op api.ChangeSiteRequest_Op, key,
 		}
 		if req.Item = (&api.ChangeSiteRequest_Partition{Partition: p}); err == nil && edits {
 			err = editPartition(p, settings)
-		}
-		if err == nil && edits && p.Movable {
-			err = c.ask(ctx, func(ctx context.Context) error { return submit.CheckDaemonKnowsMovable(ctx, c.client) })
 		}
 	case "licensename":
 		l := &api.License{Name: name}

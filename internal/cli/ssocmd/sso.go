@@ -17,7 +17,6 @@ import (
 	"github.com/unum-os/unum/internal/base/textfile"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/cli/secretcmd"
-	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/member/signon"
 	"github.com/unum-os/unum/internal/service/secret"
@@ -113,9 +112,6 @@ Each use of this command replaces the provider's settings, except that a client 
 				r, err := c.SignOn.SetProvider(ctx, &api.SetProviderRequest{Change: &api.SetProviderRequest_Oidc{Oidc: &o}})
 				if err != nil {
 					return err
-				}
-				if o.Flow == signon.CodeFlow && r.Oidc.GetFlow() != o.Flow { // a daemon of release 0.4 ignores the field
-					return clusterversion.Release04.Require(clusterversion.CodeFlow)
 				}
 				return printRedirects(cmd.OutOrStdout(), r)
 			})

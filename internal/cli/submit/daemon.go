@@ -14,7 +14,6 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/internal/base/units"
-	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/jobapi"
@@ -99,36 +98,12 @@ func (d *daemon) status(ctx context.Context) (st *api.StatusResponse, err error)
 	return st, err
 }
 
-// movableMinor is the minor version of the control API that adds the field Movable to jobs and partitions.
-const movableMinor = 38
-
-// CheckDaemonKnowsMovable refuses a daemon of release 0.4, which would accept a job or a partition and ignore its field
-// Movable. Such a daemon runs beside this program between the installation of a package and the restart.
-func CheckDaemonKnowsMovable(ctx context.Context, c *api.Client) error {
-	daemon, err := c.Node.Version(ctx, &api.VersionRequest{})
-	if err != nil || daemon.Minor >= movableMinor {
-		return err
-	}
-	return clusterversion.Release04.Require(clusterversion.MovableJobs)
-}
-
-// checkMovable applies CheckDaemonKnowsMovable to a request that uses the option.
-func (d *daemon) checkMovable(ctx context.Context, req *api.SubmitRequest) error {
-	if req.Movable == nil {
-		return nil
-	}
-	return d.ask(ctx, CheckDaemonKnowsMovable)
-}
-
 func (d *daemon) submit(ctx context.Context, req *api.SubmitRequest) (resp *api.SubmitResponse, err error) {
 	req.Token = make([]byte, tokenSize)
 	rand.Read(req.Token)
 	if size := proto.Size(req); size > api.MaxRequest {
 		return nil, errs.E(errs.TooLarge, "", "", "the script, arguments and environment have %s together, and the limit is %s",
 			units.Bytes(uint64(size)), units.Bytes(api.MaxRequest)).WithRemedy("move data from the script into a file that it reads")
-	}
-	if err := d.checkMovable(ctx, req); err != nil {
-		return nil, err
 	}
 	inDoubt := false // an attempt without an answer may have stored the job
 	err = d.ask(ctx, func(ctx context.Context, c *api.Client) (err error) {

@@ -13,7 +13,6 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
@@ -31,8 +30,8 @@ type fake struct {
 	local       bool // no directory is shared
 	patience    time.Duration
 	stdin       string
-	nodes       []*api.QueueNode  // nil: three
-	site        *api.SiteResponse // nil: the daemon is of release 0.3
+	nodes       []*api.QueueNode // nil: three
+	site        *api.SiteResponse
 
 	mu       sync.Mutex
 	requests []*api.SubmitRequest
@@ -77,10 +76,6 @@ func (jobs fakeJobs) Wait(context.Context, *api.WaitRequest) (*api.WaitResponse,
 	return &api.WaitResponse{Job: end.(*api.Job)}, nil
 }
 
-func (*fake) Version(context.Context, *api.VersionRequest) (*api.VersionResponse, error) {
-	return &api.VersionResponse{Major: api.Major, Minor: api.Minor}, nil
-}
-
 func (*fake) Status(context.Context, *api.StatusRequest) (*api.StatusResponse, error) {
 	return &api.StatusResponse{Node: 2, Members: []*api.Member{{}, {}, {}}}, nil
 }
@@ -88,9 +83,6 @@ func (*fake) Status(context.Context, *api.StatusRequest) (*api.StatusResponse, e
 func (f *fake) Site(context.Context, *api.SiteRequest) (*api.SiteResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.site == nil {
-		return nil, errs.E(errs.NotSupported, "", "", "unknown method")
-	}
 	return f.site, nil
 }
 

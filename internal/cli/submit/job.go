@@ -136,9 +136,6 @@ func (j *job) complete(ctx context.Context) error {
 		j.remark("--signal has no effect without --time, unless the job's partition has a time limit")
 	}
 	j.completeMail()
-	if err := j.requireSite(ctx); err != nil {
-		return err
-	}
 	program := j.image.Ref
 	if program == "" {
 		program = string(r.Argv[0])

@@ -19,9 +19,6 @@ func Repeated(ctx context.Context, argv []string, dir string, flags [][2]string,
 	j.dir, j.cleanEnv, j.req.TestOnly = []byte(dir), true, dryRun
 	j.applyFlags(jobopt.Schedule, flags)
 	err := j.complete(ctx)
-	if err == nil {
-		err = j.daemon.checkMovable(ctx, j.req)
-	}
 	for _, r := range j.remarks {
 		fmt.Fprintln(stderr, "unum: "+printable.String(r))
 	}

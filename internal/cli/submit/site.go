@@ -125,7 +125,7 @@ func (j *job) usableNodes(ctx context.Context) ([]*api.QueueNode, error) {
 		return nil, err
 	}
 	site, err := j.daemon.site(ctx)
-	if err != nil && !errs.Has(err, errs.NotSupported) {
+	if err != nil {
 		return nil, err
 	}
 	// A name that is not defined restricts nothing here; the queue refuses or explains it.
@@ -145,25 +145,6 @@ func (j *job) usableNodes(ctx context.Context) ([]*api.QueueNode, error) {
 	return slices.DeleteFunc(slices.Clone(nodes), func(n *api.QueueNode) bool {
 		return !j.allows(n) || outside(inPartition, n) || outside(reserved, n)
 	}), nil
-}
-
-// requireSite refuses a request whose conditions a daemon of release 0.3 would ignore. Such a daemon keeps running when
-// the package is upgraded.
-func (j *job) requireSite(ctx context.Context) error {
-	r := j.req
-	if len(r.Licenses) == 0 && r.Reservation == "" && !r.AfterAnyOf && r.Mail == nil {
-		return nil
-	}
-	_, err := j.daemon.site(ctx)
-	switch {
-	case !errs.Has(err, errs.NotSupported):
-		return err
-	case len(r.Licenses) == 0 && r.Reservation == "" && !r.AfterAnyOf:
-		j.remark("no mail is sent, because the running daemon is of an earlier release")
-		return nil
-	}
-	return errs.E(errs.NotSupported, "", "", "the running daemon is of an earlier release, and would ignore licences, reservations and alternative dependencies").
-		WithRemedy("restart the daemon with this version of unum")
 }
 
 // completeMail gives an address without events the default events. The address stays even without any, for a later update.

@@ -64,12 +64,3 @@ func TestGPUTypes(t *testing.T) {
 	f.refuses("sbatch job.sh", "no node has GPUs of the type v100; the types are 2080ti, a100")
 	f.refuses("sbatch --gres=gpu:a100:1,gpu:2080ti:1 job.sh", "can have only one")
 }
-
-func TestEarlierDaemon(t *testing.T) {
-	f := newFake(t)
-	f.set(nil)
-	for _, option := range []string{"-L matlab", "--reservation r", "-d afterok:1?afterok:2"} {
-		f.refuses("sbatch --wrap true "+option, "earlier release")
-	}
-	f.expect("sbatch --wrap true -n4 --mail-type=end", 0, "no mail is sent")
-}

@@ -78,14 +78,6 @@ A guest with cloud-init gets its host name, the SSH keys and, with --net, its ad
 			}
 			req.SshKeys = append(req.SshKeys, keys...)
 		}
-		if len(req.MoreDisks)+len(req.Cdroms) > 0 || f.Changed("firmware") || f.Changed("boot") {
-			err = servicecmd.RequireAPI(cmd.Context(), c, "further disks, CDs and the firmware")
-		} else {
-			err = servicecmd.RequireSpec(cmd.Context(), c, &api.ServiceSpec{Ports: req.Ports})
-		}
-		if err != nil {
-			return err
-		}
 		p, err := c.VMs.Create(cmd.Context(), req)
 		if err != nil {
 			return err

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -62,6 +63,8 @@ type Client struct {
 	cc   *grpc.ClientConn
 	dial func(context.Context) (net.Conn, error)
 
+	unchecked atomic.Bool // see refuseOldDaemon
+
 	mu     sync.Mutex    // guards what follows
 	ready  net.Conn      // connected already, for the first call
 	dialed clock.Instant // when ready was connected
@@ -81,6 +84,7 @@ func Dial(ctx context.Context, path string) (*Client, error) {
 		return nil, errors.Join(err, conn.Close())
 	}
 	c.ready, c.dialed = conn, clock.Now()
+	c.unchecked.Store(true)
 	return c, nil
 }
 
@@ -210,10 +214,16 @@ func (c *Client) wrap(err error) error {
 }
 
 func (c *Client) unary(ctx context.Context, method string, req, resp any, cc *grpc.ClientConn, call grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+	if err := c.refuseOldDaemon(ctx); err != nil {
+		return err
+	}
 	return c.wrap(call(metadata.AppendToOutgoingContext(ctx, versionKey, version()), method, req, resp, cc, opts...))
 }
 
 func (c *Client) stream(ctx context.Context, d *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+	if err := c.refuseOldDaemon(ctx); err != nil {
+		return nil, err
+	}
 	s, err := open(metadata.AppendToOutgoingContext(ctx, versionKey, version()), d, cc, method, opts...)
 	if err != nil {
 		return nil, c.wrap(err)

@@ -288,7 +288,7 @@ type TransactionResponse struct {
 	InputRead     bool                        `protobuf:"varint,5,opt,name=input_read,json=inputRead,proto3" json:"input_read,omitempty"` // the command has consumed input that cannot be rewound
 	Changes       []*TransactionChange        `protobuf:"bytes,6,rep,name=changes,proto3" json:"changes,omitempty"`
 	Warning       string                      `protobuf:"bytes,7,opt,name=warning,proto3" json:"warning,omitempty"`
-	Isolated      bool                        `protobuf:"varint,8,opt,name=isolated,proto3" json:"isolated,omitempty"` // answers BEGIN; an older daemon ignores isolate
+	Isolated      bool                        `protobuf:"varint,8,opt,name=isolated,proto3" json:"isolated,omitempty"` // answers BEGIN, and repeats isolate
 	Lost          uint64                      `protobuf:"varint,9,opt,name=lost,proto3" json:"lost,omitempty"`         // the lost changes that hold what the command wrote, or 0
 	Node          string                      `protobuf:"bytes,10,opt,name=node,proto3" json:"node,omitempty"`         // answers BEGIN with place
 	Digest        []byte                      `protobuf:"bytes,11,opt,name=digest,proto3" json:"digest,omitempty"`     // answers DIGEST

@@ -13213,7 +13213,7 @@ func (x *UserLimitsRequest) GetCurrent() bool {
 type UserLimitsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Limits        []*UserLimit           `protobuf:"bytes,1,rep,name=limits,proto3" json:"limits,omitempty"`
-	Enforced      bool                   `protobuf:"varint,2,opt,name=enforced,proto3" json:"enforced,omitempty"` // false until all storage nodes run a release that has limits
+	Enforced      bool                   `protobuf:"varint,2,opt,name=enforced,proto3" json:"enforced,omitempty"` // always true
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

@@ -58,7 +58,7 @@ func (*UpgradeStatusRequest) Descriptor() ([]byte, []int) {
 
 type UpgradeStatusResponse struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
-	ClusterVersion uint32                 `protobuf:"varint,1,opt,name=cluster_version,json=clusterVersion,proto3" json:"cluster_version,omitempty"` // 2 is release 0.4, and 3 is 0.5; 0 if this node has not learned it
+	ClusterVersion uint32                 `protobuf:"varint,1,opt,name=cluster_version,json=clusterVersion,proto3" json:"cluster_version,omitempty"` // 3 is release 0.5; 0 if this node has not learned it
 	Finalizing     bool                   `protobuf:"varint,2,opt,name=finalizing,proto3" json:"finalizing,omitempty"`                               // Finalize has begun, and the version has not risen yet
 	Blockers       []string               `protobuf:"bytes,3,rep,name=blockers,proto3" json:"blockers,omitempty"`                                    // for each node that keeps the version from rising: its name and the reason
 	unknownFields  protoimpl.UnknownFields

@@ -28,12 +28,12 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Upgrades shows and advances an upgrade of the cluster. Release 0.4 lacks this service.
+// Upgrades shows and advances an upgrade of the cluster.
 type UpgradesClient interface {
 	// Status returns the cluster version, and what keeps it from rising.
 	Status(ctx context.Context, in *UpgradeStatusRequest, opts ...grpc.CallOption) (*UpgradeStatusResponse, error)
-	// Inspect describes a daemon, and the program that its restart would run. UNIMPLEMENTED means that the node runs
-	// release 0.4. Only a server node can ask another node.
+	// Inspect describes a daemon, and the program that its restart would run.
+	// Only a server node can ask another node.
 	Inspect(ctx context.Context, in *InspectDaemonRequest, opts ...grpc.CallOption) (*DaemonInfo, error)
 	// Restart has a daemon replace itself with the installed program. It answers before the daemon ends, but the answer
 	// may be lost. It does not check whether the cluster can spare the node. Root only.
@@ -94,12 +94,12 @@ func (c *upgradesClient) Finalize(ctx context.Context, in *FinalizeRequest, opts
 // All implementations must embed UnimplementedUpgradesServer
 // for forward compatibility.
 //
-// Upgrades shows and advances an upgrade of the cluster. Release 0.4 lacks this service.
+// Upgrades shows and advances an upgrade of the cluster.
 type UpgradesServer interface {
 	// Status returns the cluster version, and what keeps it from rising.
 	Status(context.Context, *UpgradeStatusRequest) (*UpgradeStatusResponse, error)
-	// Inspect describes a daemon, and the program that its restart would run. UNIMPLEMENTED means that the node runs
-	// release 0.4. Only a server node can ask another node.
+	// Inspect describes a daemon, and the program that its restart would run.
+	// Only a server node can ask another node.
 	Inspect(context.Context, *InspectDaemonRequest) (*DaemonInfo, error)
 	// Restart has a daemon replace itself with the installed program. It answers before the daemon ends, but the answer
 	// may be lost. It does not check whether the cluster can spare the node. Root only.

@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -309,7 +310,8 @@ func (s *Server) serveFrames(ctx context.Context, c *Conn) {
 func (s *Server) dispatch(ctx context.Context, c *Conn, r request) error {
 	h := s.handlers[r.Verb]
 	if h == nil {
-		return errs.E(errs.NotSupported, "", "", "the daemon does not support %q: this is not a server node, or it runs a different version", r.Verb).
+		command, _, _ := strings.Cut(r.Verb, " ") // the rest need not be what the user has typed
+		return errs.E(errs.NotSupported, "", "", "the daemon does not support %q: this is not a server node, or it runs a different version", command).
 			WithRemedy("unum status, then run the command on a node whose ROLE is storage or compute-only")
 	}
 	return h(ctx, c, r.Body)

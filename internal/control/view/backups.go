@@ -61,7 +61,7 @@ func toBackupDestinationJSON(d *api.BackupDestination) BackupDestinationJSON {
 		return t.AsTime().Local()
 	}
 	s := BackupDestinationJSON{Destination: d.Destination, State: "ok", Overdue: d.Overdue, Failure: d.Failure, Schedules: d.Schedules, LastSuccess: at(d.LastSuccess), Next: at(d.Next)}
-	if v := d.Verification; v != nil { // a daemon of release 0.4 sends none
+	if v := d.Verification; v != nil {
 		s.Verification = VerificationJSON{at(v.Finished), v.ChecksumsOnly, v.Damaged, v.Failure, v.Overdue, v.Schedules, at(v.Next)}
 	}
 	switch v := s.Verification; {

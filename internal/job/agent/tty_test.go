@@ -241,7 +241,7 @@ func TestRemark(t *testing.T) {
 	sock := filepath.Join(t.TempDir(), "sock")
 	t.Setenv("UNUM_SOCKET", sock)
 	s := socket.New(socket.Config{Path: sock, Log: log})
-	s.Handle(jobapi.Verb, home.RunHandler(home.Confine, func(_ context.Context, _ socket.Cred, _ *jobapi.Ask, set *ringbuf.Set, _ <-chan jobapi.Tell, tell func(jobapi.Event)) {
+	s.Handle(jobapi.VerbFrontEnd, home.RunHandler(home.Confine, func(_ context.Context, _ socket.Cred, _ *jobapi.Ask, set *ringbuf.Set, _ <-chan jobapi.Tell, tell func(jobapi.Event)) {
 		tell(jobapi.Event{Job: 1, Node: 2, Text: text})
 		for _, r := range set.Rings[1:] {
 			r.End(0)

@@ -6,7 +6,6 @@ import (
 	"math"
 	"os"
 
-	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/control/api"
@@ -22,7 +21,7 @@ const noLimit = math.MaxInt64
 // askRoom returns how many more jobs with a demand the caller's limit allows now.
 func askRoom(ctx context.Context, c *api.Client, d policy.Demand) (int64, error) {
 	r, err := c.Queue.UserLimits(ctx, &api.UserLimitsRequest{Uid: new(uint32(os.Geteuid()))})
-	if errs.Has(err, errs.NotSupported) || err == nil && len(r.Limits) == 0 { // an older daemon has no limits
+	if err == nil && len(r.Limits) == 0 {
 		return noLimit, nil
 	} else if err != nil {
 		return 0, err

@@ -131,12 +131,8 @@ func (k *Call) open() error {
 	if err != nil {
 		return err
 	}
-	verb := jobapi.Verb
-	if k.ask.Movable != 0 {
-		verb = jobapi.VerbMovable
-	} else if k.ask.Limit {
-		verb = jobapi.VerbLimited
-	} else if k.ask.Program.Child != nil {
+	verb := jobapi.VerbFrontEnd
+	if k.ask.Program.Child != nil {
 		verb = jobapi.VerbChild
 	}
 	k.mu.Lock()

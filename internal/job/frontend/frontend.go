@@ -482,9 +482,6 @@ func (s *session) conclude() int {
 	}
 	for err == nil && !ev.Ended && !s.o.ask.Detach { // it has started, or stopped
 		if !s.running() {
-			if !ev.Peeks {
-				s.pipe = nil
-			}
 			s.flow()
 			s.extra.start(&ev, s.noteProblem)
 		}

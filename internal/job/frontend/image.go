@@ -52,7 +52,7 @@ func resolveImage(ctx context.Context, a *jobapi.Ask) error {
 	case im.Workdir != "" && !path.IsAbs(im.Workdir):
 		return errs.E(errs.Invalid, "", "", "--workdir %q: want an absolute path", im.Workdir)
 	}
-	dir, err := storeImage(ctx, ImageLocate, fmt.Sprint("--complete=", a.Restart), fmt.Sprint("--mounts=", len(a.Mounts) > 0), "--", a.Image.Ref, processor(a))
+	dir, err := storeImage(ctx, ImageLocate, fmt.Sprint("--complete=", a.Restart), "--", a.Image.Ref, processor(a))
 	if err != nil {
 		return err
 	}

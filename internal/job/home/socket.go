@@ -17,9 +17,9 @@ import (
 // Register adds the requests that pass file descriptors to the control socket. API serves the others.
 func (h *Home) Register(s *socket.Server) {
 	run := RunHandler(Confine, h.Run)
-	s.Handle(jobapi.Verb, run)
-	s.Handle(jobapi.VerbLimited, run)
-	s.Handle(jobapi.VerbMovable, run)
+	for _, verb := range jobapi.RunVerbs {
+		s.Handle(verb, run)
+	}
 	s.Handle(jobapi.VerbChild, run)
 	s.Handle(jobapi.VerbStayed, h.serveStayed)
 	s.Handle(jobapi.VerbPipe, h.servePipe)

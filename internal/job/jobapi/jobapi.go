@@ -30,11 +30,12 @@ const (
 // Verb is the verb of the control socket that runs a command.
 const Verb = "run"
 
-// VerbLimited replaces Verb for an Ask with Limit. A daemon that would ignore that field refuses this verb.
-const VerbLimited = "run --limit"
+// VerbFrontEnd is the name under which the front end asks its own daemon for Verb. A daemon before release 0.5 refuses
+// that name, and so never ignores a field of the Ask.
+const VerbFrontEnd = "run --movable"
 
-// VerbMovable replaces Verb and VerbLimited for an Ask with Movable, for the same reason.
-const VerbMovable = "run --movable"
+// RunVerbs are all names of Verb. A front end of release 0.5 uses each of them.
+var RunVerbs = []string{Verb, VerbFrontEnd, "run --limit"}
 
 // VerbSettle is the verb that makes safe what programs on this node have written to the
 // tree, and answers nothing else than that.
@@ -312,7 +313,7 @@ type Event struct {
 	Taken *int64 `cbor:"8,keyasint,omitempty"` // at its end, if it Rewinds and has not moved: bytes of input that it has read
 	Cause string `cbor:"9,keyasint,omitempty"` // with Signal: what a person at a terminal is told
 
-	Peeks bool `cbor:"40,keyasint,omitempty"` // at its start: Program.Peeks is heeded, which an older daemon does not
+	Peeks bool `cbor:"40,keyasint,omitempty"` // at its start: repeats Program.Peeks, which a front end of release 0.5 waits for
 
 	Pipes  bool `cbor:"50,keyasint,omitempty"` // at its start: Program.Pipes is heeded, and each waits for VerbPipe
 	Stays  bool `cbor:"51,keyasint,omitempty"` // at its end: it is a Child that no node has started, so the caller runs it

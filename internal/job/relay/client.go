@@ -78,9 +78,9 @@ func (c *Client) Register(s *socket.Server, calls *api.Server) {
 		}
 		return err
 	}
-	s.Handle(jobapi.Verb, run)
-	s.Handle(jobapi.VerbLimited, run)
-	s.Handle(jobapi.VerbMovable, run)
+	for _, verb := range jobapi.RunVerbs {
+		s.Handle(verb, run)
+	}
 	s.Handle(jobapi.VerbImages, func(ctx context.Context, caller *socket.Conn, _ []byte) error {
 		return c.exchange(ctx, caller.Peer, jobapi.VerbImages, nil, func(b []byte) error { return caller.Send(b) })
 	})

@@ -28,9 +28,6 @@ func (a *attempt) run(ctx context.Context, c api.TransactionsClient, command []s
 	if a.stream, err = c.Run(ctx); err == nil {
 		resp, err = a.step(api.TransactionRequest_BEGIN)
 	}
-	if err == nil && a.Isolates() && !resp.Isolated {
-		err = errs.E(errs.NotSupported, "", "", "the daemon is too old to protect the files outside /unum from a dry run").WithRemedy("restart the daemon, or add --write-outside")
-	}
 	if err == nil && a.Signal == 0 {
 		if a.ID = resp.Id; resp.Warning != "" {
 			a.Notef("%s", resp.Warning)

@@ -61,8 +61,6 @@ func begin(ctx, wait context.Context, c api.TransactionsClient, req *api.Transac
 	resp, err := r.next(wait)
 	if err != nil {
 		return nil, err
-	} else if resp.Node == "" {
-		return nil, errs.E(errs.NotSupported, "", "", "the daemon is too old for --agree").WithRemedy("restart the daemon")
 	}
 	if r.id, r.Node = resp.Id, resp.Node; resp.Warning != "" {
 		notef("%s: %s", r.Node, resp.Warning)
