@@ -23,7 +23,7 @@ func TestRisksAt(t *testing.T) {
 	}{
 		"same number":     {locked, here, 0, "", true},
 		"other number":    {locked, other, 1, "0:1001 instead of 0:1000", false},
-		"older release":   {locked, 0, 1, "unknown", false},
+		"no answer":       {locked, 0, 1, "unknown", false},
 		"no lock":         {Risks{Device: here}, other, 1, "another device number", true},
 		"no mount":        {Risks{}, other, 0, "", true},
 		"sandbox":         {sandboxed, here, 1, "sandbox", false},
