@@ -14,7 +14,7 @@ import (
 func TestChildrenThatStay(t *testing.T) {
 	r := newRigAt(t, 2)
 	for _, user := range []string{"", "setpriv --reuid 65534 --regid 65534 --clear-groups"} {
-		got := r.shell(`cd /; ` + user + ` env -i PATH=/usr/bin:/bin UNUM_SOCKET="$UNUM_SOCKET" "$U" run --spread readlink,grep,missing -- sh -c '
+		got := r.shell(`cd /usr/bin; ` + user + ` env -i PATH=/usr/bin:/bin UNUM_SOCKET="$UNUM_SOCKET" "$U" run --spread readlink,grep,missing -- sh -c '
 			echo $UNUM_JOB; readlink /proc/self/exe; missing 2>/dev/null; echo $?
 			trap "" TERM; grep -c "SigIgn:.*4000$" /proc/self/status; (exec 0<&-; readlink /proc/self/fd/0)'`)
 		job, out, _ := strings.Cut(got.out, "\n")
