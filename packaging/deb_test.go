@@ -205,6 +205,18 @@ at dpkg --no-triggers -i /run/unum.deb || die upgrade
 kill -0 "$pid" && at unum status --healthy || die "the upgrade stopped the node"
 at unum config | grep 'place=attic  */etc/unum/unum.toml:' || die "the settings were not kept"
 
+# The package does not replace the program of a node that runs on old data, unless the node is a client.
+node=$R/var/lib/unum/node.json
+cp "$node" "$W/node.json"
+sed -i 's/"version": [0-9]*/"version": 7/' "$node"
+program=$(stat -c %i "$R/usr/bin/unum")
+! at dpkg --no-triggers -i /run/unum.deb 2> "$W/refusal" || die "it was installed over old data"
+grep -q 'upgrade finalize' "$W/refusal" && grep -q 'upgrade convert' "$W/refusal" || die "the refusal lacks a way on: $(cat "$W/refusal")"
+[ "$(stat -c %i "$R/usr/bin/unum")" = "$program" ] && at unum status --healthy || die "the refusal changed something"
+sed -i 's/"role": 1/"role": 2/' "$node"
+at dpkg --no-triggers -i /run/unum.deb || die "it refused a client"
+cp "$W/node.json" "$node"
+
 at dpkg --no-triggers -r unum || die remove
 ! kill -0 "$pid" 2>/dev/null || die "the removal left the node running"
 [ ! -e "$R/usr/bin/unum" ] && [ -e "$R/etc/unum/unum.toml" ] && [ -e "$R/var/lib/unum/node.json" ] || die "the removal took too much or too little"

@@ -31,7 +31,6 @@ import (
 	"github.com/unum-os/unum/internal/cli/sitecmd"
 	"github.com/unum-os/unum/internal/cli/ssocmd"
 	"github.com/unum-os/unum/internal/cli/txcmd"
-	"github.com/unum-os/unum/internal/cli/upgradecmd"
 	"github.com/unum-os/unum/internal/cli/vmcmd"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/fusefs"
@@ -94,7 +93,7 @@ the cheapest node: the one where it is slowed least and slows other jobs least.`
 		root.AddCommand(cmds...)
 	}
 	group("cluster", "Set up a cluster", upCommand(), tokenCommand(), joinCommand(), witnessCommand(), allowOldDaemon(downCommand()),
-		leaveCommand(), removeCommand(), rekeyCommand(), recoverCommand(), patienceCommand(), maintenanceCommand(), allowOldDaemon(upgradecmd.Command(thisMachine)), diskCommand(),
+		leaveCommand(), removeCommand(), rekeyCommand(), recoverCommand(), patienceCommand(), maintenanceCommand(), allowOldDaemon(upgradeCommand()), diskCommand(),
 		allowOldDaemon(lab.Command(labHooks())))
 	group("jobs", "Run and control jobs", append(lightCommands(), eachCommand(), psCommand(), logsCommand(),
 		attachCommand(), waitCommand(), killCommand(), checkpointCommand(), restoreCommand(), imagecmd.Command())...)

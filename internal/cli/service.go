@@ -16,6 +16,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/member/config"
 	"github.com/unum-os/unum/internal/node"
@@ -24,8 +25,9 @@ import (
 
 // Exit codes of a daemon that systemd runs and must not restart; see packaging/unum.service.
 const (
-	codeTaken = 4 // a daemon that was started otherwise runs already
-	codeKept  = 5 // unum down --keep, or --all on another node
+	codeTaken  = 4 // a daemon that was started otherwise runs already
+	codeKept   = 5 // unum down --keep, or --all on another node
+	codeTooOld = 6 // the data needs a conversion
 )
 
 // oneTime holds the flags of up -d that the unit must not repeat at later starts.
@@ -172,6 +174,10 @@ func (s *starting) runAsService(ctx context.Context, logFile bool) error {
 	}
 	if err != nil {
 		fmt.Fprintf(copied, "unum: %v\n", err)
+	}
+	if errors.Is(err, clusterversion.ErrTooOld) {
+		fmt.Fprintf(os.Stderr, "unum: %v\n", err)
+		return cmdenv.Code(codeTooOld)
 	}
 	return err
 }

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -37,10 +36,8 @@ const defaultLog = "/var/log/unum/unum.log"
 // pidPath is the daemon's pid file, beside its socket.
 func pidPath() string { return strings.TrimSuffix(socket.Path(), ".sock") + ".pid" }
 
-// thisMachine says where the daemon is. UNUM_EXE is unset if the core was started directly, as from /proc/PID/exe.
-func thisMachine() roll.Machine {
-	return roll.Machine{Socket: socket.Path(), PidFile: pidPath(), Exe: cmp.Or(os.Getenv("UNUM_EXE"), "unum")}
-}
+// thisMachine says where the daemon is.
+func thisMachine() roll.Machine { return roll.Machine{Socket: socket.Path(), PidFile: pidPath()} }
 
 // starting is what up and join are told: the settings, and how to run.
 type starting struct {

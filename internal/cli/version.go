@@ -19,7 +19,7 @@ import (
 
 // release is the version of this source, and ends in -dev between releases. scripts/version reads
 // this line, and the Makefile replaces the value with that script's more exact one.
-var release = "0.5.0"
+var release = "0.6.0-dev"
 
 func version() string { return release }
 

@@ -166,6 +166,10 @@ func Join(ctx context.Context, cfg Config, addr, token string) (err error) {
 	if err := wire.Unmarshal(b, &r); err != nil {
 		return err
 	}
+	if r.Version < clusterversion.Oldest {
+		return errs.E(errs.NotSupported, "join", addr, "the cluster is older than a finalized %v, which this release needs", clusterversion.Oldest).
+			WithRemedy("there: sudo unum remove %v; then upgrade the cluster, or join with its release", r.Node)
+	}
 	if _, err := pki.NewHolder(trust, r.Cert, key); err != nil {
 		return errs.Wrap(err, "join", addr)
 	}
@@ -191,7 +195,7 @@ func Join(ctx context.Context, cfg Config, addr, token string) (err error) {
 			return err
 		}
 	}
-	d := datadir.Info{Cluster: trust.Cluster(), Node: r.Node, Role: r.Role, Addr: self, AddrFound: cfg.findsAddr(), Seeds: []string{to}, Peers: map[string]string{}}
+	d := datadir.Info{Version: datadir.ClientFormat, Cluster: trust.Cluster(), Node: r.Node, Role: r.Role, Addr: self, AddrFound: cfg.findsAddr(), Seeds: []string{to}, Peers: map[string]string{}}
 	if r.Role != state.RoleClient {
 		d.Version = datadir.FormatFor(r.Version)
 	}

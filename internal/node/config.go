@@ -136,8 +136,8 @@ type Formats struct {
 
 // FormatVersions returns them.
 func FormatVersions() Formats {
-	f := Formats{Data: datadir.Version, Protocol: rpc.Protocols(), UnfinalizedData: datadir.AutomaticVersion}
-	for v := clusterversion.Automatic; v <= clusterversion.Newest; v++ {
+	f := Formats{Data: datadir.Version, Protocol: rpc.Protocols(), UnfinalizedData: datadir.FormatFor(clusterversion.Oldest)}
+	for v := clusterversion.Oldest; v <= clusterversion.Newest; v++ {
 		f.Cluster = append(f.Cluster, v.String())
 	}
 	return f

@@ -311,30 +311,6 @@ func resum(b []byte, old string) []byte {
 	return bytes.Replace(blank, []byte(sumKey+sumBlank), []byte(sumKey+fmt.Sprintf("%08x", crc32.Checksum(blank, crc32.MakeTable(crc32.Castagnoli)))), 1)
 }
 
-// What format 2 had is read: no sum, and a bare volume key. The directory is one of
-// today's format before anything else is written in it.
-func TestFormat2IsRead(t *testing.T) {
-	cfg, m, toks := whole(t)
-	b := readFile(t, m, cfg.dir().Join(datadir.FileNode))
-	d, err := datadir.DecodeInfo(b)
-	if err != nil {
-		t.Fatal(err)
-	}
-	b = bytes.Replace(b, []byte(fmt.Sprintf("  %s%s\",\n", sumKey, d.Sum)), nil, 1)
-	b = bytes.Replace(b, []byte(fmt.Sprintf(`"version": %d`, datadir.Version)), []byte(`"version": 2`), 1)
-	writeFile(t, m, cfg.dir().Join(datadir.FileNode), b)
-	writeFile(t, m, cfg.dir().Join(datadir.FileVolumeKey), readFile(t, m, cfg.dir().Join(datadir.FileVolumeKey))[:32])
-	var then []byte
-	cfg.FS = disk.NewFailing(m, disk.Fault{At: 1, Do: func() { then = readFile(t, m, cfg.dir().Join(datadir.FileNode)) },
-		Spare: func(_ disk.Kind, path string) bool { return !strings.Contains(path, "/"+datadir.DirGroups+"/") }})
-	if err := life(cfg, hasTokens(toks)); err != nil {
-		t.Fatal(err)
-	}
-	if d, err := datadir.DecodeInfo(then); err != nil || d.Version != datadir.AutomaticVersion {
-		t.Errorf("format %d when the databases are written, want %d (%v)", d.Version, datadir.AutomaticVersion, err)
-	}
-}
-
 // A damaged node comes back as another one, with its blocks, through a token; a
 // sound one, one of another cluster, and one without a token do not. For each k
 // a crash at change k of that is brought to its end by saying it again.

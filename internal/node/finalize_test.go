@@ -21,20 +21,22 @@ import (
 	"github.com/unum-os/unum/internal/member/health"
 )
 
-// foundUnfinalized creates a cluster as release 0.4 would have.
+var unfinalizedFormat = datadir.FormatFor(clusterversion.Oldest)
+
+// foundUnfinalized creates a cluster as the latest release would have.
 func foundUnfinalized(t *testing.T, cfg Config) {
 	t.Helper()
 	if err := errors.Join(cfg.ready(), Found(cfg)); err != nil {
 		t.Fatal(err)
 	}
 	d := storedInfo(t, cfg)
-	d.Version = datadir.AutomaticVersion
+	d.Version = unfinalizedFormat
 	if err := cfg.dir().SaveInfo(d); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// unfinalized starts a cluster of one node at the version of release 0.4.
+// unfinalized starts a cluster of one node at the version of the latest release.
 func unfinalized(t *testing.T, omitted ...string) *Node {
 	t.Helper()
 	cfg := config(t)
@@ -42,9 +44,9 @@ func unfinalized(t *testing.T, omitted ...string) *Node {
 	n, _ := startWithout(t, cfg, omitted)
 	settled(t, n, 1)
 	if slices.Contains(omitted, "finalize") {
-		declareVersion(t, n, clusterversion.Automatic)
+		declareVersion(t, n, clusterversion.Oldest)
 	}
-	awaitVersion(t, clusterversion.Automatic, n)
+	awaitVersion(t, clusterversion.Oldest, n)
 	return n
 }
 
@@ -114,7 +116,7 @@ func TestNewClusterHasNewestVersion(t *testing.T) {
 	client, clientCfg, _ := join(t, t.Context(), n1, state.RoleClient)
 	awaitVersion(t, clusterversion.Newest, n1, witness, client)
 	wantFormat(t, datadir.Version, cfg1, witnessCfg)
-	wantFormat(t, datadir.AutomaticVersion, clientCfg)
+	wantFormat(t, datadir.ClientFormat, clientCfg)
 	if text := upgradeCondition(t, n1); text != "" {
 		t.Error(text)
 	}
@@ -159,7 +161,7 @@ func TestFinalizeRefusesWhileNodesAreAbsent(t *testing.T) {
 	if err := n4.finalizer.Finalize(ctx); !errs.Has(err, errs.NotSupported) {
 		t.Errorf("on a witness: %v", err)
 	}
-	wantFormat(t, datadir.AutomaticVersion, n1.cfg, cfg2, cfg3, cfg4, clientCfg)
+	wantFormat(t, unfinalizedFormat, n1.cfg, cfg2, cfg3, cfg4)
 
 	for _, n := range []*Node{n1, n2} {
 		if err := n.finalizer.Finalize(ctx); err != nil || n.catalog.Version() != clusterversion.Newest {
@@ -169,7 +171,7 @@ func TestFinalizeRefusesWhileNodesAreAbsent(t *testing.T) {
 	}
 	client, _ := start(t, clientCfg)
 	awaitVersion(t, clusterversion.Newest, n3, n4, client)
-	wantFormat(t, datadir.AutomaticVersion, clientCfg)
+	wantFormat(t, datadir.ClientFormat, clientCfg)
 	if text := upgradeCondition(t, n1); text != "" {
 		t.Error(text)
 	}
@@ -200,7 +202,6 @@ func TestOnlyAnAdministratorBeginsFinalization(t *testing.T) {
 	}
 }
 
-// Release 0.4 sends no version when it joins.
 func TestOldNodeCannotJoinOnceFinalizationHasBegun(t *testing.T) {
 	t.Parallel()
 	n := unfinalized(t, "finalize")
@@ -219,7 +220,12 @@ func TestOldNodeCannotJoinOnceFinalizationHasBegun(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, err = n.authority.ServeJoin(ctx, nil, wire.MustMarshal(access.JoinRequest{Secret: parsed.Secret, CSR: csr, Hostname: "old", Addr: "127.0.0.1:1"}))
+		request := access.JoinRequest{Secret: parsed.Secret, CSR: csr, Hostname: "old", Addr: "127.0.0.1:1"}
+		if _, err = n.authority.ServeJoin(ctx, nil, wire.MustMarshal(request)); !errs.Has(err, errs.NotSupported) {
+			t.Errorf("a %v that names no version: %v", role, err)
+		}
+		request.Newest = clusterversion.Oldest
+		_, err = n.authority.ServeJoin(ctx, nil, wire.MustMarshal(request))
 		if role == state.RoleClient {
 			if err != nil {
 				t.Errorf("an old client: %v", err)
@@ -273,7 +279,7 @@ func TestPowerLossDuringFinalize(t *testing.T) {
 				b.omitted = []string{"finalize"}
 				settled(t, b.boot(), i+1)
 				if i != witness {
-					declareVersion(t, b.node(), clusterversion.Automatic)
+					declareVersion(t, b.node(), clusterversion.Oldest)
 				}
 			}
 			first := boxes[n1].node()
@@ -300,7 +306,7 @@ func TestPowerLossDuringFinalize(t *testing.T) {
 				if slices.Contains(c.converted, i) {
 					wantFormat(t, datadir.Version, b.cfg)
 				} else {
-					wantFormat(t, datadir.AutomaticVersion, b.cfg)
+					wantFormat(t, unfinalizedFormat, b.cfg)
 				}
 				b.omitted = nil
 				b.boot()

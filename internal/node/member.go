@@ -152,7 +152,7 @@ func (m *memberParts) openCluster(above memberHooks) (err error) {
 	})
 	m.clocks = members.NewClocks(members.ClocksConfig{Self: m.id, Clock: m.cfg.Clock, RPC: m.ep, Gossip: m.gossip, Tracker: m.tracker})
 	m.gate = access.NewGate(access.GateConfig{
-		Self: m.id, Role: m.file.Role, Log: m.cfg.Log, Clock: m.cfg.Clock, File: m.file, Holder: m.holder, State: m.state,
+		Self: m.id, Role: m.file.Role, Log: m.cfg.Log, Clock: m.cfg.Clock, File: m.file, Holder: m.holder, RPC: m.ep, State: m.state,
 		Catalog: m.catalog, Tracker: m.tracker, Keys: m.keys(),
 	})
 	m.authority = access.NewAuthority(access.AuthorityConfig{
@@ -172,6 +172,7 @@ func (m *memberParts) openCluster(above memberHooks) (err error) {
 	})
 	m.finalizer = finalize.New(finalize.Config{
 		Self: m.id, Role: m.file.Role, Log: m.log("finalize"), File: m.file, RPC: m.ep, State: m.state, Catalog: m.catalog, AsCaller: m.callers.Do,
+		Informed: m.tracker.Informed,
 	})
 	m.layout = volumes.NewLayout(volumes.LayoutConfig{
 		Self: m.id, Gossip: m.gossip, Catalog: m.catalog, Replicas: m.replicas, Tracker: m.tracker,

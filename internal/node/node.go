@@ -22,6 +22,7 @@ import (
 	"github.com/unum-os/unum/internal/member/datadir"
 	"github.com/unum-os/unum/internal/member/health"
 	"github.com/unum-os/unum/internal/member/members"
+	"github.com/unum-os/unum/internal/member/migrations"
 	"github.com/unum-os/unum/internal/node/apiserver"
 	"github.com/unum-os/unum/internal/node/halt"
 	"github.com/unum-os/unum/internal/node/leave"
@@ -96,11 +97,8 @@ func (n *Node) open(undo *cleanup) error {
 		}
 		undo.add(n.lock.Close)
 	}
-	d, err := dir.LoadInfo()
+	d, err := migrations.Node{Dir: dir, Disks: n.cfg.Disks.Add}.Open()
 	if err != nil {
-		return err
-	}
-	if err := dir.CheckUpgrade(d.Version, n.cfg.Disks.Add); err != nil {
 		return err
 	}
 	was := d
@@ -120,14 +118,8 @@ func (n *Node) open(undo *cleanup) error {
 	}
 	n.ballast = datadir.OpenBallast(dir, n.log("ballast"))
 	n.cache = diskcache.New(diskcache.Config{Dir: dir.Join(datadir.DirCache), FS: n.cfg.FS, Limit: n.cfg.CacheSize, Log: n.log("diskcache")})
-	save := func() error { return n.file.Update(func(*datadir.Info) {}) }
-	if d.Version < datadir.AutomaticVersion { // an older program must not read what this one is about to write
-		err = save()
-	} else if d.Version > datadir.AutomaticVersion { // the last daemon may have been killed before the new format was durable
-		err = errs.Wrap(disk.SyncDir(dir.FS, dir.Path), "start", dir.Path)
-	}
-	if err != nil {
-		return err
+	if err := disk.SyncDir(dir.FS, dir.Path); err != nil { // the last process may have been killed before a new format was durable
+		return errs.Wrap(err, "start", dir.Path)
 	}
 	if err := n.openCluster(n.serverParts); err != nil {
 		return err
@@ -147,6 +139,7 @@ func (n *Node) open(undo *cleanup) error {
 	}
 	n.openUpkeep()
 	n.terminals = n.newTerminals()
+	n.ctl.Ready, n.calls.Ready = n.awaitSupported, n.awaitSupported
 	apiserver.Register(n.calls, n.apiConfig())
 	api.RegisterUpgradesServer(n.calls, n.upgrades)
 	api.RegisterOfflineServer(n.calls, n.client.offlineAPI())
@@ -157,7 +150,7 @@ func (n *Node) open(undo *cleanup) error {
 		return err
 	}
 	if d.Addr != was.Addr || d.AddrFound != was.AddrFound || !slices.Equal(d.Seeds, was.Seeds) { // later starts keep them
-		return save()
+		return n.file.Update(func(*datadir.Info) {})
 	}
 	return nil
 }
@@ -198,7 +191,6 @@ func (n *Node) openUpkeep() {
 		Self: n.id, Role: n.file.Role, Build: n.cfg.Build, Exe: n.cfg.Exe, Log: n.log("upgrade"), RPC: n.ep, Finalizer: n.finalizer,
 		Oldest:     func() clusterversion.Version { return max(n.file.Info().ClusterVersion(), n.catalog.Version()) },
 		Conditions: func() []*api.Condition { return monitor.ToAPI(n.monitor.Conditions()) },
-		HasInbox:   func() bool { return n.mount.mounted.Load() && n.mount.fuse.HasInbox() },
 		HandOver:   n.unlessJobsEnd(n.handOverForRoll), Restart: n.cfg.Restart,
 	})
 }

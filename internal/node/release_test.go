@@ -25,7 +25,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/vfs"
-	"github.com/unum-os/unum/internal/member/datadir"
+	"github.com/unum-os/unum/internal/member/migrations"
 )
 
 // What releases have stored opens whole in every later one. testdata has, for each release,
@@ -49,10 +49,13 @@ func TestStoredByReleases(t *testing.T) {
 			if err := unpack(disk.Real, release+".tar.gz", cfg.Dir); err != nil {
 				t.Fatal(err)
 			}
-			// An export reads the directory as the release left it, before a start raises its format.
+			// An export reads the directory as the release left it, before a conversion raises its format.
 			files, omitted := exported(t, cfg.Dir, "root", "")
 			if large := fmt.Sprintf(" %x ", sha256.Sum256([]byte(files["home/d/large"]))); !strings.Contains(string(want), large) || len(omitted) > 0 {
 				t.Errorf("the export has %d bytes of home/d/large, and leaves out %q", len(files["home/d/large"]), omitted)
+			}
+			if storedInfo(t, cfg).Version < unfinalizedFormat {
+				refusesUnconverted(t, cfg)
 			}
 			n, stop := opensWhole(t, cfg, want)
 			if k, err := n.state.View().Get("settings/note"); err != nil || string(k.Value) != "hello" {
@@ -75,9 +78,30 @@ func TestStoredByReleases(t *testing.T) {
 	}
 }
 
-// opensWhole starts a node, compares its tree with a list, and waits until its volumes have correct indexes.
+// refusesUnconverted checks that a start names both ways on, and changes nothing but the lock file.
+func refusesUnconverted(t *testing.T, cfg Config) {
+	t.Helper()
+	cfg.FS = disk.NewFailing(disk.Real, disk.Fault{Spare: func(kind disk.Kind, path string) bool {
+		if filepath.Base(path) != "lock" {
+			t.Errorf("a refused start changes %s (%v)", path, kind)
+		}
+		return true
+	}})
+	_, err := Open(cfg)
+	if !errors.Is(err, clusterversion.ErrTooOld) || !strings.Contains(err.Error(), "upgrade finalize") || !strings.Contains(err.Error(), "upgrade convert") {
+		t.Fatalf("a start before the conversion: %v", err)
+	}
+}
+
+// opensWhole converts and starts a node, compares its tree with a list, and waits until its volumes have correct indexes.
 func opensWhole(t *testing.T, cfg Config, want []byte) (*Node, func()) {
 	t.Helper()
+	if err := cfg.ready(); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := (migrations.Node{Dir: cfg.dir()}).Convert(); err != nil {
+		t.Fatal(err)
+	}
 	n, stop := start(t, cfg)
 	testenv.Await(t, "there is a session", n.fs.tree.Ready)
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
@@ -100,12 +124,12 @@ func opensWhole(t *testing.T, cfg Config, want []byte) (*Node, func()) {
 			t.Error(err)
 		}
 	}
-	awaitVersion(t, clusterversion.Automatic, n) // and no further, so that release 0.4 can still open the directory
-	wantFormat(t, datadir.AutomaticVersion, cfg)
+	awaitVersion(t, clusterversion.Oldest, n) // and no further, so that release 0.5 can still open the directory
+	wantFormat(t, unfinalizedFormat, cfg)
 	return n, stop
 }
 
-// The power fails while a release's data directory is converted. The next start completes the conversion.
+// The power fails while a release's data directory is converted. Repeating the command and the start completes the conversion.
 func TestConversionSurvivesPowerLoss(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Upgrade)
 	t.Parallel()

@@ -45,7 +45,8 @@ func (n *Node) parts() []part {
 		return ps
 	}
 	s, f, m, j := &n.store, &n.fs, &n.mount, &n.job
-	return slices.Concat(ps, []part{
+	ps = append(ps, part{"conversion", n.finalizer.RunConversion})
+	return append(ps, n.onceSupported(slices.Concat([]part{
 		{"inherited sockets", n.sockets.Run}, {"events", n.events.recorder.Run},
 		{"disks", s.runDisks}, {"blocks", s.blocks.Run}, {"block hints", s.refs.Run}, {"fences", n.replicas.RunFences}, {"restarts", j.restarts.Run}, {"fileserver", s.servers.Run}, {"lostfound", s.lostChanges.Run}, {"shutdown", n.shutdown.Run},
 		{"fileclient", f.tree.Run}, {"final flush", n.leaver.RunFlush}, {"compaction", s.tidier.Run}, {"fsck", f.checker.Run},
@@ -55,7 +56,7 @@ func (n *Node) parts() []part {
 	}, partsAt(beforeJobs, n.features), []part{
 		{"manager", j.manager.Run}, {"restarter", j.restarter.Run}, {"outages", j.judge.Run}, {"drainer", j.drainer.Run}, {"balancer", j.balancer.Run},
 		{"lend", j.lending.Run}, {"borrowing jobs", j.yieldToOwner}, {"sleep", j.inhibitSleep}, {"runner", j.runner.Run}, {"queue", j.queue.Run}, {"relay", j.relay.Run},
-	}, partsAt(afterJobs, n.features), []part{{"notices", n.terminals.Run}}, partsAt(last, n.features))
+	}, partsAt(afterJobs, n.features), []part{{"notices", n.terminals.Run}}, partsAt(last, n.features)))...)
 }
 
 // Run starts the parts in order, and stops them in reverse when ctx ends or one of them fails. It returns

@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/cluster/lineage"
 	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/cluster/rpc"
 	"github.com/unum-os/unum/internal/cluster/state"
@@ -36,7 +37,7 @@ func forge(t *testing.T, ca *pki.CA, id ids.Node, role pki.Role, to *Node) *rpc.
 	if err != nil {
 		t.Fatal(err)
 	}
-	ep, err := rpc.New(rpc.Config{Self: id, Cert: h, ListenAddr: "127.0.0.1:0", Log: slog.New(slog.DiscardHandler),
+	ep, err := rpc.New(rpc.Config{Self: id, Cert: h, ListenAddr: "127.0.0.1:0", Log: slog.New(slog.DiscardHandler), Greeter: forgetfulGreeter{},
 		Resolve: func(ids.Node) []string { return []string{to.file.Addr()} }})
 	if err != nil {
 		t.Fatal(err)
@@ -153,3 +154,17 @@ func TestOldListIsNotBelieved(t *testing.T) {
 		t.Errorf("n1 is %v", m.State)
 	}
 }
+
+// forgetfulGreeter greets like a node that has just started for the first time, and admits everybody.
+type forgetfulGreeter struct{}
+
+func (forgetfulGreeter) Known(pki.Peer) lineage.Mark { return lineage.Mark{} }
+func (forgetfulGreeter) Status(pki.Peer, lineage.Mark) lineage.Status {
+	return lineage.Status{Mark: lineage.Mark{Start: 1, ID: 1}}
+}
+func (forgetfulGreeter) Meet(pki.Peer, lineage.Greeting, lineage.Greeting, bool) lineage.Verdict {
+	return lineage.Admit
+}
+func (forgetfulGreeter) FoundCopy(pki.Peer, string, bool) {}
+func (forgetfulGreeter) Probed(lineage.Mark)              {}
+func (forgetfulGreeter) Hear(pki.Peer, lineage.Status)    {}

@@ -166,13 +166,10 @@ func (k soakStrike) covers(at time.Time) bool { return !at.Before(k.from) && !at
 // justifies reports whether the strike silenced a unit's node for long enough, and another node took the unit over.
 func (k soakStrike) justifies(old, next soakNote) bool {
 	w := soakWorkloads[slices.IndexFunc(soakWorkloads, named(old.workload))]
-	if w.replaceAfter == nil || k.reach != silencesNode || k.node != old.node || next.node == old.node || !k.covers(next.at) {
+	if w.replaceAfter == nil || k.reach != silencesNode || k.name == upgradeStrike || k.node != old.node || next.node == old.node || !k.covers(next.at) {
 		return false
 	}
 	silence := min(k.to.Sub(k.from), next.at.Sub(k.from))
-	if k.name == upgradeStrike {
-		return w.service && silence >= releaseFailover
-	}
 	return silence+reconnectSlack >= w.replaceAfter(k.from.Sub(old.at))
 }
 
@@ -224,7 +221,7 @@ func TestSoakJudge(t *testing.T) {
 
 		"1 compose n1 u a start,2 compose n2 v b start,401 compose n5 - - interrupted": daemonStopped,
 
-		"1 postgres n1 u a start,505 postgres n2 u b start": "takeover",
+		"1 postgres n1 u a start,505 postgres n2 u b start": "needless",
 		"1 postgres n2 u a start,525 postgres n1 u b start": "needless",
 		"499 array n1 u a start,506 array n2 u b start":     "needless",
 		"1 s3 n1 - - gained,501 s3 n5 - - interrupted":      daemonStopped,

@@ -19,7 +19,6 @@ import (
 	"github.com/unum-os/unum/internal/base/patience"
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/control/view"
-	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/job/migrate/criu"
 	"github.com/unum-os/unum/internal/job/rootfs/registry/registrytest"
 	"github.com/unum-os/unum/test/harness"
@@ -38,13 +37,11 @@ type soakWorkload struct {
 	nodes []string // where it does
 	// replaceAfter returns how long a node must be silent before a unit of that age may restart elsewhere.
 	replaceAfter func(age time.Duration) time.Duration
-	service      bool // its units are replicas
-	afterUpgrade bool // the latest release cannot run it
 }
 
 var soakWorkloads = []soakWorkload{
-	{name: "postgres", loop: "client", nodes: []string{soakOutside}, replaceAfter: atAnyAge(5 * time.Second), service: true},
-	{name: "compose", loop: "client", nodes: []string{soakOutside}, replaceAfter: atAnyAge(5 * time.Second), service: true},
+	{name: "postgres", loop: "client", nodes: []string{soakOutside}, replaceAfter: atAnyAge(5 * time.Second)},
+	{name: "compose", loop: "client", nodes: []string{soakOutside}, replaceAfter: atAnyAge(5 * time.Second)},
 	{name: "vm", loop: "client", nodes: harness.ThreeNodes, replaceAfter: atAnyAge(time.Minute)},
 	{name: "jobs", replaceAfter: asLongAsItRan},
 	{name: "array", replaceAfter: asLongAsItRan},
@@ -56,8 +53,8 @@ var soakWorkloads = []soakWorkload{
 	{name: "snapshots", loop: "run", nodes: []string{"n2"}},
 	{name: "stripes", loop: "run", nodes: []string{"n3"}},
 	{name: "backup", loop: "client", nodes: []string{"n2"}},
-	{name: "spread", loop: "run", nodes: []string{"n3"}, afterUpgrade: true},
-	{name: "movable", loop: "run", nodes: []string{"n1", "n2"}, afterUpgrade: true},
+	{name: "spread", loop: "run", nodes: []string{"n3"}},
+	{name: "movable", loop: "run", nodes: []string{"n1", "n2"}},
 }
 
 // soakAddresses only observes.
@@ -76,7 +73,6 @@ type soak struct {
 	*harness.Cluster
 	dir     string // outside the cluster: the scripts and their journal
 	began   time.Time
-	started []soakWorkload
 	loops   sync.WaitGroup
 	notes   []soakNote
 	read    int64 // bytes of the journal that are in notes
@@ -99,14 +95,9 @@ func TestSoak(t *testing.T) {
 	defer s.report()
 	limit := duration + time.Hour
 	s.startLoops(soakAddresses, limit)
-	if kernel, err := fusefs.Probe(); err == nil && kernel.Resends {
-		s.start(limit, func(w soakWorkload) bool { return !w.afterUpgrade })
-	} else {
-		t.Logf("release 0.4 cannot hand its mount over on this kernel (%v), so all workloads start after the upgrade", err)
-	}
+	s.start(limit)
 	s.began = time.Now()
 	s.upgrade(rng)
-	s.start(limit, func(w soakWorkload) bool { return !slices.ContainsFunc(s.started, named(w.name)) })
 	s.disturb(rng, faults, time.Now().Add(duration))
 
 	harness.OnMachine(t, `touch "$1/stop"`, s.dir)
@@ -160,16 +151,14 @@ func named(name string) func(soakWorkload) bool {
 	return func(w soakWorkload) bool { return w.name == name }
 }
 
-// start sets the chosen workloads up, starts them, and waits for their first results.
-func (s *soak) start(limit time.Duration, choose func(soakWorkload) bool) {
-	chosen := slices.DeleteFunc(slices.Clone(soakWorkloads), func(w soakWorkload) bool { return !choose(w) })
-	for _, w := range chosen {
+// start sets the workloads up, starts them, and waits for their first results.
+func (s *soak) start(limit time.Duration) {
+	for _, w := range soakWorkloads {
 		s.Must("n1", fmt.Sprintf("%s/workload %s setup", s.dir, w.name))
 	}
-	for _, w := range chosen {
+	for _, w := range soakWorkloads {
 		s.startLoops(w, limit)
 	}
-	s.started = append(s.started, chosen...)
 	s.awaitProgress()
 }
 
@@ -197,7 +186,7 @@ func (s *soak) loop(w soakWorkload, node string, limit time.Duration) {
 // awaitProgress waits until every started workload has verified a new result, and returns the last to do so.
 func (s *soak) awaitProgress() (slowest string) {
 	s.readJournal()
-	from, waiting := len(s.notes), slices.Clone(s.started)
+	from, waiting := len(s.notes), slices.Clone(soakWorkloads)
 	for deadline := time.Now().Add(harness.HangLimit); len(waiting) > 0 && time.Now().Before(deadline); time.Sleep(250 * time.Millisecond) {
 		s.readJournal()
 		slowest = waiting[0].name

@@ -4,7 +4,6 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
-	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -14,9 +13,6 @@ import (
 
 // upgradeStrike names the upgrade of one node in the report.
 const upgradeStrike = "upgrade"
-
-// releaseFailover is how long a node of the latest release waits for a restarting daemon before it takes services over.
-const releaseFailover = 4 * time.Second
 
 // upgrade replaces the latest release on each node, in a random order, and finalizes. Each step is a disturbance.
 func (s *soak) upgrade(rng *rand.Rand) {
@@ -30,24 +26,7 @@ func (s *soak) upgrade(rng *rand.Rand) {
 	s.strike(soakDisturbance{name: "finalize", reach: slowsDown, apply: finalize}, "n1", 0)
 }
 
-// upgradeNode has the daemon hand over before it ends, as unum upgrade roll does. A busy daemon of release 0.4 refuses
-// that and continues, whereas the bare signal of Cluster.Replace would make it unmount and kill its jobs.
-func upgradeNode(s *soak, node string, _ time.Duration) {
-	if len(s.started) == 0 { // the kernel does not let the release hand over
-		s.Replace(node, s.Bin)
-		return
-	}
-	s.Install(node, s.Bin)
-	harness.Until(s.T, node+" hands over", harness.HangLimit, func() bool {
-		out, code := s.Sh(node, "cd /; UNUM down --keep")
-		if code != 0 && !strings.Contains(out, "pending changes could not be flushed") {
-			s.T.Fatalf("%s: unum down --keep: %s", node, out)
-		}
-		return code == 0
-	})
-	s.Lab("start", node)
-	s.AwaitVersion(node, s.Bin)
-}
+func upgradeNode(s *soak, node string, _ time.Duration) { s.Replace(node, s.Bin) }
 
 // upgradeLaptop restarts the daemon while no workload there is in outside_upgrade (testdata/soak/workload).
 func upgradeLaptop(s *soak, node string, _ time.Duration) {

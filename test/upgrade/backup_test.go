@@ -9,12 +9,6 @@ import (
 	"github.com/unum-os/unum/test/harness"
 )
 
-// needsFinalize is part of the refusal of a feature that the cluster's version lacks.
-const needsFinalize = "needs cluster version 0.5, and this cluster has version 0.4.*unum upgrade finalize"
-
-// newFormat is part of the refusal of a repository by release 0.4.
-const newFormat = "has format 2, but this version of unum supports format 1"
-
 // TestBackupsAcrossReleases takes backups at each stage of an upgrade, and restores them onto clusters of both releases.
 func TestBackupsAcrossReleases(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Upgrade)
@@ -29,44 +23,21 @@ func TestBackupsAcrossReleases(t *testing.T) {
 		for _, backup := range []string{"by-old", "by-new", "finalized"} {
 			t.Run(backup+" onto "+name, func(t *testing.T) {
 				s := backupSite{harness.UpBinary(t, bin, nil, 1), dir, "n1", bin}
-				if bin == old && backup == "finalized" {
-					s.exits(125, "restore finalized", newFormat)
-				} else {
-					s.restores(backup)
-				}
+				s.restores(backup)
 				s.ok("unum volume receive sent < sent; cat /unum/sent/f", "content\n$")
 			})
 		}
 	}
-	t.Run("with a new feature", func(t *testing.T) {
-		s := backupSite{harness.UpBinary(t, old, nil, 1), dir, "n1", old}
-		s.bin = now // the daemon is still old
-		s.exits(125, "restore movable", "come from a newer release.*upgrade Unum")
-		s.ok("restore movable --path /unum/v/f --to f; cat f", "content\n$")
-		s = s.upgraded("n1", now)
-		s.exits(125, "restore movable", needsFinalize)
-		s.ok("unum upgrade finalize", "")
-		s.restores("movable")
-		s.ok("scontrol show partition short", "Movable=YES")
-	})
 }
 
-// backUpEachStage upgrades a cluster of two nodes. It also checks that the one new feature of the definitions is
-// refused until the upgrade is finalized.
+// backUpEachStage upgrades a cluster of two nodes.
 func backUpEachStage(old backupSite, now string) {
-	const movable = "scontrol update PartitionName=short Movable=YES"
 	mixed := old.upgraded("n2", now)
 	mixed.ok(`age-keygen -o key; unum volume create v; unum volume set v --quota 500M; echo content > /unum/v/f
-		unum user add ana --uid 4001; echo hidden | unum secret set token; scontrol create PartitionName=short Nodes=ALL Default=YES MaxTime=90
+		unum user add ana --uid 4001; echo hidden | unum secret set token; scontrol create PartitionName=short Nodes=ALL Default=YES MaxTime=90 Movable=YES
 		cd /unum; sbatch --hold -J waiting --wrap true; unum schedule add @yearly --name yearly -- true`, "")
 	installed := old
 	installed.bin = now // the daemon of n1 is still old
-	for _, use := range []string{movable, "sbatch --movable --wrap true", "unum submit --movable=no true", "unum schedule add @daily --movable=no -- true"} {
-		mixed.fails("cd /unum; "+use, needsFinalize)
-		installed.fails("cd /unum; "+use, needsFinalize)
-	}
-	mixed.fails("unum run --movable=no true", needsFinalize)
-	installed.fails("unum run --movable=no true", `does not support "run --movable"`)
 	old.ok("create by-old", "")
 	mixed.ok("create by-new", "")
 	old.ok("head -c 1M /dev/urandom > /unum/v/a; create shared", `\(full`)
@@ -76,15 +47,8 @@ func backUpEachStage(old backupSite, now string) {
 
 	finalized := old.upgraded("n1", now)
 	finalized.ok("unum upgrade finalize; create finalized; unum volume send v > sent", "")
-	finalized.ok("echo 4 >> /unum/v/log; create shared; ls shared/data/*/volume-1; find shared -type f | sort > objects", `\(incremental.*\.index\n`)
-	for _, command := range []string{"create shared", "unum backup prune shared --keep-last 1", "unum backup prune shared --unfinished", "unum backup verify shared"} {
-		old.exits(125, command, newFormat)
-	}
-	finalized.ok("find shared -type f | sort | diff objects -; restore shared --volume v --as whole; cmp /unum/v/a /unum/whole/a; cat /unum/whole/log", "1\n2\n3\n4\n$")
-	finalized.exits(125, `printf ROT | dd of=$(ls shared/data/*/volume-1/*.part | head -1) bs=1 seek=500000 conv=notrunc
-		restore shared --path /unum/v --to rest`, "damaged in the backup: /unum/v/a\n")
-	finalized.ok("cat rest/f rest/log; unum volume delete --force whole", "^content\n1\n2\n3\n4\n")
-	mixed.ok(movable+"; (cd /unum; sbatch --hold --movable --wrap true); create movable", "")
+	finalized.ok("echo 4 >> /unum/v/log; create shared", `\(incremental`)
+	old.ok("restore shared --volume v --as whole; cmp /unum/v/a /unum/whole/a; cat /unum/whole/log", "1\n2\n3\n4\n$")
 }
 
 // A backupSite runs the commands of one release on one node, in a directory that outlives the cluster.
@@ -109,11 +73,6 @@ func (s backupSite) restores(backup string) {
 }
 
 func (s backupSite) ok(script, pattern string) { s.c.T.Helper(); s.exits(0, script, pattern) }
-
-func (s backupSite) fails(script, pattern string) {
-	s.c.T.Helper()
-	s.ok("if ("+script+"); then exit 1; fi", pattern)
-}
 
 // exits runs a script, and checks its exit code and that its output matches a pattern.
 func (s backupSite) exits(code int, script, pattern string) {

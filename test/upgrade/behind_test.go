@@ -26,11 +26,6 @@ func TestLaptopsOfAnotherRelease(t *testing.T) {
 	current := restartWith(old, "n2", now)
 	old.OfflineVolume("v", "echo start > f", "n2")
 	useLaptop(current, "n2", "v")
-	for _, command := range []string{"run", "submit"} { // the old home would ignore the option
-		if said := current.RunAsAna("n2", "v", "! UNUM "+command+" --movable=no true 2>&1"); !strings.Contains(said, "unum upgrade finalize") {
-			t.Errorf("unum %s --movable: %s", command, said)
-		}
-	}
 
 	// The local copy goes back to the old release, with a change that it has not sent yet.
 	old.GoOffline("n2", "v")
@@ -74,8 +69,8 @@ func TestSitesOfAnotherRelease(t *testing.T) {
 	for _, s := range []linkedSite{a, b} {
 		s.run("UNUM user add ana --uid 1000; UNUM user add guest --uid 2000")
 	}
-	a.useOther(b, "--movable")
-	b.useOther(a, "")
+	a.useOther(b)
+	b.useOther(a)
 
 	b.run("mkdir -m 777 /unum/bucket; UNUM share add bucket /unum/bucket --s3")
 	credentials := b.run("UNUM key create nobody") + fmt.Sprintf("\nAWS_ENDPOINT_URL=https://%v:7402", old.LabNodes()[1].Addr)
@@ -98,8 +93,8 @@ func (s linkedSite) run(script string) string {
 	return strings.TrimSpace(s.c.Must(s.node, "set -e; "+script))
 }
 
-// useOther has the other site mirror a volume of this one, use it remotely, and run a job in it that is submitted with flags.
-func (s linkedSite) useOther(other linkedSite, flags string) {
+// useOther has the other site mirror a volume of this one, use it remotely, and run a job in it.
+func (s linkedSite) useOther(other linkedSite) {
 	s.c.T.Helper()
 	volume := "of-" + s.name
 	dir, remote := "/unum/"+volume, "/unum/@/sites/"+s.name+"/"+volume
@@ -117,7 +112,7 @@ func (s linkedSite) useOther(other linkedSite, flags string) {
 
 	blocker := s.run("cd /unum; UNUM submit --exclusive --priority 1 sleep 3600")
 	s.c.AwaitSuccess(s.node, "UNUM why "+blocker+" | grep 'is running'")
-	job := s.run(harness.AsUID(harness.AnaUID, "cd "+dir+"; UNUM submit --sites any --cpus 0.25 --out out "+flags+" hostname"))
+	job := s.run(harness.AsUID(harness.AnaUID, "cd "+dir+"; UNUM submit --sites any --cpus 0.25 --out out --movable hostname"))
 	s.c.Prints(s.node, "UNUM wait "+job+" >/dev/null && cat "+dir+"/out", other.node)
 	s.run("UNUM kill " + blocker)
 }

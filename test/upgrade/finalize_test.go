@@ -80,10 +80,10 @@ func (l finalizeLab) token(flags string) string {
 }
 
 func (l finalizeLab) refusesWithOldNodes() {
-	const named = "n2 runs release 0.4; n3 runs release 0.4"
+	const named = "n2 runs release 0.5; n3 runs release 0.5"
 	l.awaitStatus(named)
 	l.mustFail("n1", "UNUM upgrade finalize", named)
-	l.wantFormat("7", "n1", "n2", "n3")
+	l.wantFormat("8", "n1", "n2", "n3")
 }
 
 // newNodeGoesBack joins n4 with this version, and then runs the latest release on its directory.
@@ -99,19 +99,19 @@ func (l finalizeLab) nodeGoesBackHalfway() {
 	l.awaitStatus("is not finalized")
 	l.Must("n2", "chattr +i "+nodeFile)
 	l.Must("n1", "UNUM upgrade finalize >/run/finalize.log 2>&1 </dev/null &")
-	l.awaitStatus("still has version 0.4: n2 has not converted its data directory yet\n")
+	l.awaitStatus("still has version 0.5: n2 has not converted its data directory yet\n")
 	l.Install("n2", l.old)
 	l.Must("n2", "cd / && "+l.Bin+" down && chattr -i "+nodeFile)
 	l.Lab("start", "n2")
-	l.awaitStatus("still has version 0.4: n2 runs release 0.4\n")
+	l.awaitStatus("still has version 0.5: n2 runs release 0.5\n")
 	l.Must("n2", "echo halfway >> /unum/log && sync /unum/log && UNUM record put settings/halfway yes")
-	l.wantFormat("8", "n1", "n3", "n4")
+	l.wantFormat("9", "n1", "n3", "n4")
 
 	l.Replace("n2", l.Bin)
 	harness.Until(l.T, "the finalization completes by itself", time.Minute, func() bool {
 		return !strings.Contains(l.Must("n1", "UNUM status --json"), "upgrade-unfinished")
 	})
-	l.wantFormat("8", "n2")
+	l.wantFormat("9", "n2")
 	l.Must("n2", "UNUM upgrade finalize && UNUM record get settings/halfway")
 }
 
@@ -119,7 +119,7 @@ func (l finalizeLab) oldNodeCannotJoin() {
 	members := len(l.Members("n1"))
 	token := l.token("")
 	for _, token := range []string{token, l.token("--witness")} {
-		l.mustFail("n5", l.old+" join"+byHand+"n1:7400 "+token, "needs release 0.5", "upgrade Unum on this machine")
+		l.mustFail("n5", l.old+" join"+byHand+"n1:7400 "+token, "needs release 0.6", "upgrade Unum on this machine")
 	}
 	if now := len(l.Members("n1")); now != members {
 		l.T.Fatalf("the refused joins have changed the number of members from %d to %d", members, now)
@@ -130,14 +130,12 @@ func (l finalizeLab) oldNodeCannotJoin() {
 }
 
 func (l finalizeLab) oldBinaryChangesNothing(node string) {
-	// The lock file holds only the PID of the last process that has looked at the directory.
-	const describe = `cd /var/lib/unum && find . ! -path ./lock -printf '%p %y %m %s %T@ %C@\n' -type f -exec sha256sum {} + | sort`
 	token := l.token("")
 	l.Must(node, "cd / && UNUM down")
-	before := l.Must(node, describe)
+	before := l.Must(node, describeData)
 	for _, command := range []string{"up" + byHand, "up --config ''", "up --without n4" + byHand, "join --repair" + byHand + "n1:7400 " + token} {
-		l.mustFail(node, l.old+" "+command, "written by a later version of unum: format 8")
-		if after := l.Must(node, describe); after != before {
+		l.mustFail(node, l.old+" "+command, "written by a later version of unum: format 9")
+		if after := l.Must(node, describeData); after != before {
 			l.T.Fatalf("%s: unum %s has changed the directory from\n%s\nto\n%s", node, command, before, after)
 		}
 	}

@@ -57,9 +57,7 @@ func (d *database) query(sql string) string {
 // forbidReconnects makes check fail if any client's connection breaks from now on.
 func (d *database) forbidReconnects() {
 	for _, c := range d.clients {
-		remarks := c.takeRemarks()
-		connections := len(slices.DeleteFunc(remarks, func(r string) bool { return !strings.Contains(r, "connected to backend") }))
-		d.lab.T.Logf("%s has reconnected %d times beside the release", c.name, connections-1)
+		c.takeRemarks() // of the first connection
 	}
 }
 

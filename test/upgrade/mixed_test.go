@@ -62,11 +62,9 @@ func TestUpgradeAndRollBack(t *testing.T) {
 	needNFSGuest(t)
 	db := &database{registry: harness.BuildImages(t, harness.TicketImages...)}
 	m := upMixed(t, release(t, latestRelease), append([]workload{db, &nfsClient{}, &virtualMachine{}}, cheapWorkloads()...))
+	db.forbidReconnects()
 	m.forwardBackForward()
 	m.finalize()
-
-	// The latest release resets the connections that pass through its proxy. This version must keep them.
-	db.forbidReconnects()
 	m.rollTo(anotherBuild(t, m.Bin))
 	m.checkWorkloads()
 	for _, s := range m.steps {
@@ -169,11 +167,8 @@ func (m *mixedLab) leaderLast() []string {
 
 func (m *mixedLab) finalize() {
 	m.awaitFinalized(false)
-	const compress = "UNUM volume set striped --compress"
-	m.FailsWith("n2", "UNUM volume create striped && UNUM volume set striped --ec 2+1 && "+compress, "compressing erasure-coded data needs cluster version 0.5")
 	m.step("finalize", func() { m.Must("n2", "UNUM upgrade finalize") })
 	m.awaitFinalized(true)
-	m.AwaitSuccess("n2", compress)
 }
 
 // awaitFinalized waits until every server node reports that the upgrade is finalized, or that it is not.

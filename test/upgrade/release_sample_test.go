@@ -13,18 +13,23 @@ import (
 	"github.com/unum-os/unum/test/harness"
 )
 
-// TestStoredCluster starts the data directories that a release has left of three storage nodes and a laptop, and
-// uses everything in them. testdata/releases/make-sample makes a sample.
+// TestStoredCluster converts and starts the data directories that each release has left of three storage nodes and a laptop,
+// and uses everything in them. testdata/releases/make-sample makes a sample.
 func TestStoredCluster(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Upgrade)
 	harness.NeedRoot(t)
 	t.Parallel()
-	for _, commit := range []string{thirdRelease, latestRelease} {
-		t.Run(commit, func(t *testing.T) { openStoredCluster(t, commit) })
+	samples, err := filepath.Glob("testdata/releases/*/storage.txt")
+	if err != nil || len(samples) == 0 {
+		t.Fatal("no sample", err)
+	}
+	for _, list := range samples {
+		name := filepath.Base(filepath.Dir(list))
+		t.Run(name, func(t *testing.T) { openStoredCluster(t, name) })
 	}
 }
 
-func openStoredCluster(t *testing.T, commit string) {
+func openStoredCluster(t *testing.T, sample string) {
 	for _, program := range []string{"curl", "nfs-cat", "python3"} {
 		testenv.Program(t, program)
 	}
@@ -35,7 +40,7 @@ func openStoredCluster(t *testing.T, commit string) {
 	c := harness.Up(t, 1)
 	c.Lab("add", "--count", "4", "--no-join")
 	c.Lab("kill", "n1")
-	begin := fmt.Sprintf("set -e; cd %s; . ../machine.sh; ", filepath.Join(dir, commit))
+	begin := fmt.Sprintf("set -e; cd %s; . ../machine.sh; ", filepath.Join(dir, sample))
 	want := func(node, script, want string) {
 		t.Helper()
 		if got := strings.TrimSpace(c.Must(node, begin+script)); got != want {
@@ -48,14 +53,20 @@ func openStoredCluster(t *testing.T, commit string) {
 	}
 	storage, laptop := []string{"n2", "n3", "n4"}, "n5"
 	offset := time.Until(time.Date(2025, 1, 1, 0, 20, 0, 0, time.UTC)) // soon after the sample's last moment
-	for _, node := range append(storage, laptop) {
+	has := func(file string) bool { _, err := os.Stat(filepath.Join(dir, sample, file)); return err == nil }
+	unpack := func(node string) {
 		c.Must(node, begin+fmt.Sprintf("prepare %d; tar -C /var/lib/unum -xzf %s.tar.gz", offset/time.Second, node))
 	}
-
-	// The laptop has its changes before it has a cluster.
-	c.Sh(laptop, begin+"daemon up --wait 1s")
-	await(laptop, "test -d /unum/work")
-	want(laptop, "describe /unum/work | diff laptop.txt -", "")
+	for _, node := range storage {
+		unpack(node)
+		c.Must(node, "UNUM upgrade convert")
+	}
+	if has("laptop.txt") { // the laptop has its changes before it has a cluster
+		unpack(laptop)
+		c.Sh(laptop, begin+"daemon up --wait 1s")
+		await(laptop, "test -d /unum/work")
+		want(laptop, "describe /unum/work | diff laptop.txt -", "")
+	}
 
 	var starts sync.WaitGroup
 	for _, node := range storage {
@@ -68,13 +79,28 @@ func openStoredCluster(t *testing.T, commit string) {
 	if starts.Wait(); t.Failed() {
 		return
 	}
+	checkStorage := func() {
+		c.Must("n2", "UNUM upgrade finalize && UNUM fsck --read")
+		c.Lab("kill", "n2") // one of every three shards
+		want("n4", "describe_storage | diff storage.txt -", "")
+	}
+	want("n2", "unum user list | grep -c ana", "1")
+	want("n2", "unum logs 1", "old output")
+	if !has("laptop.txt") { // the first two releases had nothing else
+		checkStorage()
+		return
+	}
+	if has("backup.tar.gz") {
+		c.Must("n2", begin+`tar -C /run -xzf backup.tar.gz; unum backup verify /run/backup
+			unum backup restore /run/backup --path /unum/cold/large --to /run/large; cmp /run/large /unum/cold/large`)
+	}
+
 	await(laptop, "unum offline sync")
 	// On reconnecting, files that were written offline get the present time, if their release has recorded that they were.
 	const withoutWriteTimes = `sed -E '/(edited|large) f /s/ [0-9.]+ $//'`
 	want("n3", withoutWriteTimes+" laptop.txt >synced.txt; describe /unum/work | "+withoutWriteTimes+" | diff synced.txt -", "")
 	want("n3", "describe /unum/work", strings.TrimSpace(c.Must(laptop, begin+"describe /unum/work")))
 
-	want("n2", "unum logs 1", "old output")
 	want("n2", "unum release 2 >/dev/null; unum wait 5 >/dev/null; cat /unum/batch/all.out", "task 1\ntask 2")
 	want("n2", "unum schedule list | grep -c yearly", "1")
 
@@ -83,8 +109,5 @@ func openStoredCluster(t *testing.T, commit string) {
 	await(laptop, ". ./key; "+curl+`-k -u "$AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY" https://192.0.2.50:7403/site/index.html | grep -x hello`)
 	want("n2", "unum share certificate | diff ca.pem -", "")
 	want(laptop, "nfs-cat 'nfs://192.0.2.50/site/index.html?version=4'", "hello")
-
-	c.Must("n2", "UNUM fsck --read")
-	c.Lab("kill", "n2") // one of every three shards
-	want("n4", "describe /unum/cold /unum/cold/.snapshot/kept /unum/site | diff storage.txt -", "")
+	checkStorage()
 }

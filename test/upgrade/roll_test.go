@@ -8,7 +8,6 @@ import (
 	"testing"
 
 	"github.com/unum-os/unum/internal/base/testenv"
-	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/test/harness"
 )
 
@@ -140,27 +139,27 @@ func TestRoll(t *testing.T) {
 	if l.daemons("n3") != witness {
 		t.Error("the roll has restarted a daemon that was current")
 	}
-	l.wantRunning("0.5.")
+	l.wantRunning("0.6.")
 
 	// A roll that is killed in the middle can be repeated.
 	l.install(l.current)
 	l.Must("n1", fmt.Sprintf(`%s upgrade roll > /run/out & until grep -q 'n2: healthy' /run/out; do kill -0 $! || exit; sleep 0.02; done; kill -KILL $!`, l.current))
 	l.upgrade("n1", "roll", 0, "n1: healthy")
 	l.FailsWith("n1", "UNUM record get settings/upgrade-roll", "no such key")
-	l.wantRunning("0.5.")
+	l.wantRunning("0.6.")
 	check()
 	l.Prints("n1", `ps -o stat= --ppid $(cat /run/unum/unum.pid) | grep -c Z || true`, "0")
 
 	l.FailsWith("n1", "setpriv --reuid 1234 --regid 1234 --clear-groups /proc/self/fd/3 upgrade roll 3< UNUM", "only root")
 	l.installScript("echo 'cannot load a library' >&2; exit 127")
 	l.refuses("", all, "does not run: cannot load a library")
-	l.installScript(`echo '{"version": "0.7.0"}'`)
+	l.installScript(`echo '{"version": "0.8.0"}'`)
 	l.refuses("", all, "more than one release away")
 
 	// This program passes every trial, and fails as a daemon.
 	failing := `case "$*" in up*--help) ;; up*) echo 'unum: a bug at the start' >&2; exit 125 ;; esac; exec ` + l.current + ` "$@"`
 	l.installScript(failing)
-	failed := l.refuses("--wait 5s", []string{"n1", "n3"}, "the roll stopped at n2", "left alone: n3, n1", "to go back, install version 0.5.")
+	failed := l.refuses("--wait 5s", []string{"n1", "n3"}, "the roll stopped at n2", "left alone: n3, n1", "to go back, install version 0.6.")
 	l.install(l.current)
 	l.refuses("", []string{"n1", "n3"}, "n2 is down")
 	_, wayBack, _ := strings.Cut(failed, "and run there: ")
@@ -173,34 +172,27 @@ func TestRoll(t *testing.T) {
 func TestRollFromLatestRelease(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Upgrade)
 	old := release(t, latestRelease)
-	if kernel, err := fusefs.Probe(); err != nil || !kernel.Resends {
-		t.Skipf("release 0.4 cannot hand its mount over on this kernel, which make test-guests covers: %v", err)
-	}
 	testenv.ParallelAfterSetup(t)
 	l, all := upRollLab(t, old), harness.ThreeNodes
 	check := l.work()
-	l.upgrade("n1", "", 0, "cluster version 0.4", "next: install release 0.5 on n1, n2")
+	l.upgrade("n1", "", 0, "cluster version 0.5", "next: install release 0.6 on n1, n2")
 
 	forward := func() {
 		l.install(l.current)
-		l.upgrade("n1", "", 0, "needs a restart", "next: on n2, n3")
-		l.refuses("", all, "n2: a daemon of release 0.4 that systemd does not run", "n3: a witness", "sudo unum upgrade roll .")
-		l.upgrade("n1", "finalize", 125, "still runs an earlier release")
-		l.upgrade("n3", "roll .", 0, "restarting from 0.4.")
-		l.upgrade("n2", "roll .", 0)
-		l.upgrade("n2", "finalize", 125, "n1")
-		l.upgrade("n1", "roll --force n2", 0, "n2: restarting from 0.5.") // through a job
-		l.upgrade("n1", "roll .", 0, "[1/1] n1: healthy")
-		l.wantRunning("0.5.")
+		l.upgrade("n1", "", 0, "needs a restart", "next: sudo unum upgrade roll")
+		l.upgrade("n1", "roll n2", 0, "n2: restarting from 0.5.")
+		l.upgrade("n2", "finalize", 125, "n1 runs release 0.5")
+		l.upgrade("n2", "roll", 0, "[2/2] n3: healthy")
+		l.wantRunning("0.6.")
 	}
 	forward()
 	l.install(old)
 	l.upgrade("n1", "roll", 0, "[3/3] n1: healthy")
-	l.wantRunning("0.4.")
+	l.wantRunning("0.5.")
 	l.upgrade("n1", "roll", 0, "nothing to restart")
 	forward()
-	l.upgrade("n1", "", 0, "features that wait for finalize", "next: sudo unum upgrade finalize")
-	l.upgrade("n1", "finalize", 0, "the cluster version is 0.5")
+	l.upgrade("n1", "", 0, "next: sudo unum upgrade finalize")
+	l.upgrade("n1", "finalize", 0, "the cluster version is 0.6")
 
 	l.install(old)
 	l.refuses("", all, "cannot open the data directory")

@@ -29,8 +29,9 @@ An upgrade has three steps. Install the new package on every server node and wit
 their daemons with unum upgrade roll. When you are content, run unum upgrade finalize. Until then
 the cluster behaves as the previous release does, and you can go back to that release.
 
-The installed version is that of the program that a restart would run. While daemons of release
-0.4 are involved, only root sees it, and the command runs short jobs on their nodes to learn it.`,
+The installed version is that of the program that a restart would run.
+
+A cluster that is older than a finalized 0.5 needs unum upgrade convert instead of a roll.`,
 		Example: "  unum upgrade\n  sudo unum upgrade roll\n  sudo unum upgrade finalize",
 	}
 	asJSON := cmd.Flags().Bool("json", false, "as JSON")
@@ -44,7 +45,7 @@ The installed version is that of the program that a restart would run. While dae
 		}
 		return printSurvey(cmd.OutOrStdout(), toJSON(s))
 	}
-	cmd.AddCommand(rollCommand(machine), finalizeCommand(machine), localCommand(machine))
+	cmd.AddCommand(rollCommand(machine), finalizeCommand(machine))
 	return cmd
 }
 
@@ -75,7 +76,6 @@ type nodeJSON struct {
 	Installed    string `json:"installed"`
 	Program      string `json:"program"`
 	NeedsRestart bool   `json:"needs_restart"`
-	NeedsDrain   bool   `json:"needs_drain"`
 	Problem      string `json:"problem"`
 }
 
@@ -93,7 +93,6 @@ func toJSON(s *roll.Survey) surveyJSON {
 		if info := n.Info; info != nil {
 			node.Installed, node.Program, node.Problem = info.Installed, info.Program, info.Obstacle
 			node.NeedsRestart = !info.Current
-			node.NeedsDrain = node.NeedsRestart && info.MountObstacle != ""
 		} else if n.Unknown != nil {
 			node.Problem = errs.Line(n.Unknown)
 		}
@@ -125,8 +124,6 @@ func printSurvey(out io.Writer, s surveyJSON) error {
 		switch {
 		case n.Problem != "":
 			state = n.Problem
-		case n.NeedsDrain:
-			state = "needs a drain and a restart"
 		case n.NeedsRestart:
 			state = "needs a restart"
 		case n.Installed != "":
@@ -166,23 +163,18 @@ previous release, and names it. It needs an administrator on a server node, and 
 			ctx, cancel := context.WithTimeout(cmd.Context(), finalizeLimit)
 			defer cancel()
 			return cmdenv.AskUntil(ctx, func(c *api.Client) error {
-				st, err := c.Upgrades.Status(ctx, &api.UpgradeStatusRequest{})
-				if errs.Has(err, errs.NotSupported) {
-					return errs.E(errs.Unavailable, "finalize the upgrade", "", "this node's daemon still runs an earlier release").WithRemedy("sudo unum upgrade roll")
+				s, err := machine().Survey(ctx)
+				if err == nil && len(s.Blockers) == 0 { // otherwise Finalize names them
+					err = s.CheckInstalled()
 				}
-				if err == nil && len(st.Blockers) == 0 { // otherwise Finalize names them
-					s, err := machine().Survey(ctx)
-					if err == nil {
-						err = s.CheckInstalled()
-					}
-					if err != nil {
-						return err
-					}
+				if err != nil {
+					return err
 				}
 				if _, err := c.Upgrades.Finalize(ctx, &api.FinalizeRequest{}); err != nil {
 					return err
 				}
-				if st, err = c.Upgrades.Status(ctx, &api.UpgradeStatusRequest{}); err == nil {
+				st, err := c.Upgrades.Status(ctx, &api.UpgradeStatusRequest{})
+				if err == nil {
 					fmt.Fprintf(cmd.OutOrStdout(), "the upgrade is finalized: the cluster version is %v\n", clusterversion.Version(st.ClusterVersion))
 				}
 				return err

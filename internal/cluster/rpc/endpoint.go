@@ -61,7 +61,7 @@ type Config struct {
 	// Permit returns why a peer may not call the method, send the cast, or open the
 	// stream of that name; nil permits all. It must be quick.
 	Permit func(p pki.Peer, what string) error
-	// Greeter tells peers from their copies. If it is nil, the endpoint behaves like release 0.4, and does not greet.
+	// Greeter tells peers from their copies. If it is nil, the endpoint does not greet, and one that does refuses it.
 	Greeter Greeter
 	// Clock tells whether certificates hold; nil: the machine's. At a handshake that
 	// is a matter of the time of day; a connection ends when as much time has passed

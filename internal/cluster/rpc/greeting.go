@@ -21,7 +21,7 @@ import (
 //  2. The listener's hello names the dialler's mark.
 //  3. The dialler sends its greeting, and the listener answers with its own.
 //
-// Release 0.4 ignores the offer, and its hello names no mark. Tunnels depend on a call link, and have no greeting.
+// A server node or witness that does not greet runs a release that is too old. Tunnels depend on a call link, and have no greeting.
 
 // alpnGreeting is only offered, and never selected.
 const alpnGreeting = "unum-greeting/1"
@@ -41,8 +41,6 @@ type Greeter interface {
 	Status(peer pki.Peer, known lineage.Mark) lineage.Status
 	// Meet is lineage.Record.Meet.
 	Meet(peer pki.Peer, ours, theirs lineage.Greeting, probed bool) lineage.Verdict
-	// AdmitSilent reports whether a peer that does not greet may connect.
-	AdmitSilent(pki.Peer) bool
 	// FoundCopy is told of each refused copy of a peer. alone says that the original is not connected, and has not answered a probe.
 	FoundCopy(peer pki.Peer, host string, alone bool)
 	// Probed is told that a peer which remembers the mark known has met a new start of this node.
@@ -104,7 +102,7 @@ func (e *Endpoint) exchangeGreetings(conn net.Conn, p pki.Peer, known lineage.Ma
 func (e *Endpoint) greetListener(conn net.Conn, p pki.Peer, addr string, h hello) (greeted, error) {
 	host := addrOf(conn).String()
 	if h.Known == nil {
-		return greeted{}, e.admitSilent(p, host, addr)
+		return greeted{}, errSilent
 	}
 	ours, theirs, err := e.exchangeGreetings(conn, p, *h.Known, false)
 	if err != nil {
@@ -146,13 +144,8 @@ func (e *Endpoint) refuseOutdated(p pki.Peer, host, addr string) error {
 	return errCopy(p, host)
 }
 
-// admitSilent returns why a peer that does not greet must be refused. addr is where the peer listens, or "" if that is unknown.
-func (e *Endpoint) admitSilent(p pki.Peer, host, addr string) error {
-	if !e.cfg.Greeter.AdmitSilent(p) {
-		return e.refuseOutdated(p, host, addr)
-	}
-	return nil
-}
+// errSilent is the refusal of a peer that does not greet.
+var errSilent = &OtherVersion{Here: alpnGreeting, There: "no greeting"}
 
 // admit returns why a peer that runs on host and listens at addr must be refused. Otherwise it closes the links with the
 // peer's earlier starts.

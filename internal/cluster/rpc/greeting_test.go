@@ -41,7 +41,6 @@ func (g *memoryGreeter) FoundCopy(_ pki.Peer, _ string, alone bool) {
 	g.alone = append(g.alone, alone)
 }
 
-func (*memoryGreeter) AdmitSilent(pki.Peer) bool     { return false }
 func (*memoryGreeter) Probed(lineage.Mark)           {}
 func (*memoryGreeter) Hear(pki.Peer, lineage.Status) {}
 

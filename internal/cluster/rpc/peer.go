@@ -51,8 +51,7 @@ const (
 
 // The protocols of the lanes as ALPN names them, and of joining. Their version also
 // stands for the rules by which replicas apply their logs: nodes with different ones
-// must not share a group. Version 1 knew no access lists, access times and volumes;
-// version 2 is that of the first release; version 3 could not compact blocks.
+// must not share a group.
 var alpn = [numLanes]string{"unum-rpc/5", "unum-bulk/5", "unum-cast/5", "unum-mux/5", "unum-tunnel/5"}
 
 const alpnJoin = "unum-join/5"

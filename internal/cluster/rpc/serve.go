@@ -178,7 +178,7 @@ func (e *Endpoint) serve(c net.Conn, conf *tls.Config, known func()) {
 	e.serveStreams(l, session)
 }
 
-// welcome sends the hello on an accepted link, and greets the peer if both nodes can.
+// welcome sends the hello on an accepted link, and greets the peer unless one of the two is a client node.
 func (e *Endpoint) welcome(l *link) (greeted, error) {
 	h := hello{Node: e.cfg.Self, Version: version}
 	switch {
@@ -186,9 +186,7 @@ func (e *Endpoint) welcome(l *link) (greeted, error) {
 	case l.raw.offersGreeting:
 		h.Known = new(e.cfg.Greeter.Known(l.shown))
 	default:
-		if err := e.admitSilent(l.shown, addrOf(l.conn).String(), ""); err != nil {
-			return greeted{}, err
-		}
+		return greeted{}, errSilent
 	}
 	if err := wire.WriteFrame(l.conn, frameHello, wire.MustMarshal(h), nil); err != nil || h.Known == nil {
 		return greeted{}, err

@@ -8,7 +8,6 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/kv"
 )
@@ -159,7 +158,7 @@ func (t *txn) storeJob(j, was *jobstate.Job) {
 	}
 	t.count.Revision++
 	t.noteInterruption(j, was, j.State == jobstate.Lost)
-	if t.hasFeature(clusterversion.MoveHistory) {
+	if t.count.Rules >= moveRules {
 		j.RecordMigration(was, t.count.Time)
 	}
 	j.FinishedAt = 0

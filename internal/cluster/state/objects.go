@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/kv"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
@@ -95,7 +94,7 @@ func (t *txn) mayChangeObject(c *ObjectChange) bool {
 	if (c.Object.Kind == AddressObject || c.Object.Kind == FenceObject) && !t.rights.who.System {
 		return false
 	}
-	if c.Object.Kind == RestartObject && !t.rights.who.System && clusterversion.Version(t.count.Rules).Has(clusterversion.AnnouncedRestarts) {
+	if c.Object.Kind == RestartObject && !t.rights.who.System && t.count.Rules >= restartRules {
 		return false
 	}
 	if slices.Contains([]ObjectKind{LinkObject, SignOnObject, EndorsementObject, KeySaltObject}, c.Object.Kind) && (c.Object.Owner != 0 || !t.rights.stores) {

@@ -14,8 +14,16 @@ import (
 // Version 1 adds the batch queue, usage accounts, per-user limits, shares, access keys, and Peak and Cause in job records.
 // Version 2 adds Patience and Saved in job records, changes to shares, public shares, CORS origins and limited access keys.
 // It also adds the steps in job records, settings and indexes for volumes, and what queuestate.ExtendedRules lists.
-// Version 3 is the first that a cluster reaches only by unum upgrade finalize; package clusterversion lists its features.
+// Version 3 adds what moveRules and restartRules say.
+// Version 4 has the features that package clusterversion lists.
 const Rules = uint8(clusterversion.Newest)
+
+const (
+	// moveRules is the rule version that records a submission's Movable, and every move of a job.
+	moveRules = 3
+	// restartRules is the rule version that reserves the announcements of restarts for the nodes.
+	restartRules = 3
+)
 
 // checkRules stops the replica if the cluster uses rules that it does not implement.
 func (m *Machine) checkRules(cluster uint8) {
@@ -39,11 +47,6 @@ func (t *txn) raiseRules() {
 		t.event(KindInfo, "", false)
 	}
 	t.indexVolumes()
-}
-
-// hasFeature reports whether the cluster's version includes a feature.
-func (t *txn) hasFeature(f clusterversion.Feature) bool {
-	return clusterversion.Version(t.count.Rules).Has(f)
 }
 
 // Version returns the cluster's version. A replica that lags may return an earlier one, but never a later one.

@@ -8,7 +8,6 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
-	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/kv"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
@@ -64,8 +63,8 @@ func (s *store) repeatKey(sub *queuestate.Submission) []byte {
 
 func (t *txn) submit(c *queuestate.Submit, restored bool) (id ids.Job, r Refusal) {
 	s := &submission{Submission: c.Submission, Launch: sha256.Sum256(c.Launch)}
-	if !t.hasFeature(clusterversion.MovableJobs) {
-		s.Request.Movable = 0 // release 0.4 does not decode it
+	if t.count.Rules < moveRules {
+		s.Request.Movable = 0
 	}
 	repeat := t.repeatKey(&s.Submission)
 	if repeat != nil && t.Load(repeat, &id) {

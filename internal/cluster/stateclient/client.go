@@ -161,7 +161,7 @@ func (cl *Client) DoAs(ctx context.Context, c state.Command, proof principal.Pro
 // remedy for a cluster version that is too low is added here.
 func (cl *Client) explain(c *state.Command, r state.Refusal) error {
 	needs := clusterversion.Version(c.Rules)
-	if errs.Class(r.Err) != errs.NotSupported || needs <= clusterversion.Automatic {
+	if errs.Class(r.Err) != errs.NotSupported || needs <= clusterversion.Oldest {
 		return r.Error("", "")
 	}
 	if cl.host != nil {

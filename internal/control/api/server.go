@@ -48,6 +48,8 @@ type Server struct {
 	Refused func(who socket.Cred, method string, why error)
 	// Who, set likewise, says what Peer is to say of who calls a method, or refuses the call.
 	Who func(ctx context.Context, method string, c socket.Cred) (socket.Cred, error)
+	// Ready, set likewise, may delay or refuse a call.
+	Ready func(ctx context.Context, method string) error
 	// Relay, set likewise on a client node, answers the methods of Relayed.
 	Relay RelayFunc
 
@@ -122,6 +124,11 @@ func (s *Server) begin(ctx context.Context, method string) (context.Context, con
 			s.Refused(c, method, err)
 		}
 		return nil, nil, err
+	}
+	if s.Ready != nil {
+		if err := s.Ready(ctx, method); err != nil {
+			return nil, nil, err
+		}
 	}
 	if s.Who != nil {
 		c, err := s.Who(ctx, method, Peer(ctx))

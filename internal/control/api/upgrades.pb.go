@@ -58,7 +58,7 @@ func (*UpgradeStatusRequest) Descriptor() ([]byte, []int) {
 
 type UpgradeStatusResponse struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
-	ClusterVersion uint32                 `protobuf:"varint,1,opt,name=cluster_version,json=clusterVersion,proto3" json:"cluster_version,omitempty"` // 3 is release 0.5; 0 if this node has not learned it
+	ClusterVersion uint32                 `protobuf:"varint,1,opt,name=cluster_version,json=clusterVersion,proto3" json:"cluster_version,omitempty"` // 3 is release 0.5, and 4 is 0.6; 0 if this node has not learned it
 	Finalizing     bool                   `protobuf:"varint,2,opt,name=finalizing,proto3" json:"finalizing,omitempty"`                               // Finalize has begun, and the version has not risen yet
 	Blockers       []string               `protobuf:"bytes,3,rep,name=blockers,proto3" json:"blockers,omitempty"`                                    // for each node that keeps the version from rising: its name and the reason
 	unknownFields  protoimpl.UnknownFields
@@ -162,17 +162,15 @@ func (x *InspectDaemonRequest) GetNode() uint64 {
 
 type DaemonInfo struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Running       string                 `protobuf:"bytes,1,opt,name=running,proto3" json:"running,omitempty"`                                  // the daemon's version
-	Program       string                 `protobuf:"bytes,2,opt,name=program,proto3" json:"program,omitempty"`                                  // the path of the installed program
-	Installed     string                 `protobuf:"bytes,3,opt,name=installed,proto3" json:"installed,omitempty"`                              // its version; empty if it does not run
-	Current       bool                   `protobuf:"varint,4,opt,name=current,proto3" json:"current,omitempty"`                                 // the daemon runs the installed program
-	Obstacle      string                 `protobuf:"bytes,5,opt,name=obstacle,proto3" json:"obstacle,omitempty"`                                // why Restart would refuse; empty if it would not
-	MountObstacle string                 `protobuf:"bytes,6,opt,name=mount_obstacle,json=mountObstacle,proto3" json:"mount_obstacle,omitempty"` // why a restart would unmount the shared file system; empty if it would not
-	StartCommand  string                 `protobuf:"bytes,7,opt,name=start_command,json=startCommand,proto3" json:"start_command,omitempty"`    // the shell command that starts the daemon if it has ended
-	LogFile       string                 `protobuf:"bytes,8,opt,name=log_file,json=logFile,proto3" json:"log_file,omitempty"`                   // the file with the daemon's log, if there is one
-	Unit          string                 `protobuf:"bytes,9,opt,name=unit,proto3" json:"unit,omitempty"`                                        // the systemd unit that runs the daemon, if there is one
-	Conditions    []*Condition           `protobuf:"bytes,10,rep,name=conditions,proto3" json:"conditions,omitempty"`                           // the node's health
-	LocalOnly     bool                   `protobuf:"varint,11,opt,name=local_only,json=localOnly,proto3" json:"local_only,omitempty"`           // only a command on the node's own machine can restart the daemon
+	Running       string                 `protobuf:"bytes,1,opt,name=running,proto3" json:"running,omitempty"`                               // the daemon's version
+	Program       string                 `protobuf:"bytes,2,opt,name=program,proto3" json:"program,omitempty"`                               // the path of the installed program
+	Installed     string                 `protobuf:"bytes,3,opt,name=installed,proto3" json:"installed,omitempty"`                           // its version; empty if it does not run
+	Current       bool                   `protobuf:"varint,4,opt,name=current,proto3" json:"current,omitempty"`                              // the daemon runs the installed program
+	Obstacle      string                 `protobuf:"bytes,5,opt,name=obstacle,proto3" json:"obstacle,omitempty"`                             // why Restart would refuse; empty if it would not
+	StartCommand  string                 `protobuf:"bytes,7,opt,name=start_command,json=startCommand,proto3" json:"start_command,omitempty"` // the shell command that starts the daemon if it has ended
+	LogFile       string                 `protobuf:"bytes,8,opt,name=log_file,json=logFile,proto3" json:"log_file,omitempty"`                // the file with the daemon's log, if there is one
+	Unit          string                 `protobuf:"bytes,9,opt,name=unit,proto3" json:"unit,omitempty"`                                     // the systemd unit that runs the daemon, if there is one
+	Conditions    []*Condition           `protobuf:"bytes,10,rep,name=conditions,proto3" json:"conditions,omitempty"`                        // the node's health
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -242,13 +240,6 @@ func (x *DaemonInfo) GetObstacle() string {
 	return ""
 }
 
-func (x *DaemonInfo) GetMountObstacle() string {
-	if x != nil {
-		return x.MountObstacle
-	}
-	return ""
-}
-
 func (x *DaemonInfo) GetStartCommand() string {
 	if x != nil {
 		return x.StartCommand
@@ -277,17 +268,9 @@ func (x *DaemonInfo) GetConditions() []*Condition {
 	return nil
 }
 
-func (x *DaemonInfo) GetLocalOnly() bool {
-	if x != nil {
-		return x.LocalOnly
-	}
-	return false
-}
-
 type RestartDaemonRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Node          uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`                                     // 0: this node
-	AllowUnmount  bool                   `protobuf:"varint,2,opt,name=allow_unmount,json=allowUnmount,proto3" json:"allow_unmount,omitempty"` // restart in spite of a mount_obstacle; the caller has drained the node
+	Node          uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"` // 0: this node
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -327,13 +310,6 @@ func (x *RestartDaemonRequest) GetNode() uint64 {
 		return x.Node
 	}
 	return 0
-}
-
-func (x *RestartDaemonRequest) GetAllowUnmount() bool {
-	if x != nil {
-		return x.AllowUnmount
-	}
-	return false
 }
 
 type RestartDaemonResponse struct {
@@ -466,27 +442,23 @@ const file_upgrades_proto_rawDesc = "" +
 	"finalizing\x12\x1a\n" +
 	"\bblockers\x18\x03 \x03(\tR\bblockers\"*\n" +
 	"\x14InspectDaemonRequest\x12\x12\n" +
-	"\x04node\x18\x01 \x01(\x04R\x04node\"\xe2\x02\n" +
+	"\x04node\x18\x01 \x01(\x04R\x04node\"\xa8\x02\n" +
 	"\n" +
 	"DaemonInfo\x12\x18\n" +
 	"\arunning\x18\x01 \x01(\tR\arunning\x12\x18\n" +
 	"\aprogram\x18\x02 \x01(\tR\aprogram\x12\x1c\n" +
 	"\tinstalled\x18\x03 \x01(\tR\tinstalled\x12\x18\n" +
 	"\acurrent\x18\x04 \x01(\bR\acurrent\x12\x1a\n" +
-	"\bobstacle\x18\x05 \x01(\tR\bobstacle\x12%\n" +
-	"\x0emount_obstacle\x18\x06 \x01(\tR\rmountObstacle\x12#\n" +
+	"\bobstacle\x18\x05 \x01(\tR\bobstacle\x12#\n" +
 	"\rstart_command\x18\a \x01(\tR\fstartCommand\x12\x19\n" +
 	"\blog_file\x18\b \x01(\tR\alogFile\x12\x12\n" +
 	"\x04unit\x18\t \x01(\tR\x04unit\x122\n" +
 	"\n" +
 	"conditions\x18\n" +
 	" \x03(\v2\x12.unum.v1.ConditionR\n" +
-	"conditions\x12\x1d\n" +
-	"\n" +
-	"local_only\x18\v \x01(\bR\tlocalOnly\"O\n" +
+	"conditionsJ\x04\b\x06\x10\aJ\x04\b\v\x10\f\"0\n" +
 	"\x14RestartDaemonRequest\x12\x12\n" +
-	"\x04node\x18\x01 \x01(\x04R\x04node\x12#\n" +
-	"\rallow_unmount\x18\x02 \x01(\bR\fallowUnmount\"1\n" +
+	"\x04node\x18\x01 \x01(\x04R\x04nodeJ\x04\b\x02\x10\x03\"1\n" +
 	"\x15RestartDaemonResponse\x12\x18\n" +
 	"\arefusal\x18\x01 \x01(\tR\arefusal\"\x11\n" +
 	"\x0fFinalizeRequest\"\x12\n" +

@@ -32,8 +32,7 @@ const (
 type UpgradesClient interface {
 	// Status returns the cluster version, and what keeps it from rising.
 	Status(ctx context.Context, in *UpgradeStatusRequest, opts ...grpc.CallOption) (*UpgradeStatusResponse, error)
-	// Inspect describes a daemon, and the program that its restart would run.
-	// Only a server node can ask another node.
+	// Inspect describes a daemon, and the program that its restart would run. Only a server node can ask another node.
 	Inspect(ctx context.Context, in *InspectDaemonRequest, opts ...grpc.CallOption) (*DaemonInfo, error)
 	// Restart has a daemon replace itself with the installed program. It answers before the daemon ends, but the answer
 	// may be lost. It does not check whether the cluster can spare the node. Root only.
@@ -98,8 +97,7 @@ func (c *upgradesClient) Finalize(ctx context.Context, in *FinalizeRequest, opts
 type UpgradesServer interface {
 	// Status returns the cluster version, and what keeps it from rising.
 	Status(context.Context, *UpgradeStatusRequest) (*UpgradeStatusResponse, error)
-	// Inspect describes a daemon, and the program that its restart would run.
-	// Only a server node can ask another node.
+	// Inspect describes a daemon, and the program that its restart would run. Only a server node can ask another node.
 	Inspect(context.Context, *InspectDaemonRequest) (*DaemonInfo, error)
 	// Restart has a daemon replace itself with the installed program. It answers before the daemon ends, but the answer
 	// may be lost. It does not check whether the cluster can spare the node. Root only.

@@ -75,6 +75,8 @@ type Handler func(ctx context.Context, c *Conn, req []byte) error
 type Server struct {
 	// Admit, if set before Run, may refuse a connection.
 	Admit func(Cred) error
+	// Ready, if set before Run, may delay or refuse a request in frames.
+	Ready func(ctx context.Context, verb string) error
 
 	cfg      Config
 	handlers map[string]Handler
@@ -313,6 +315,11 @@ func (s *Server) dispatch(ctx context.Context, c *Conn, r request) error {
 		command, _, _ := strings.Cut(r.Verb, " ") // the rest need not be what the user has typed
 		return errs.E(errs.NotSupported, "", "", "the daemon does not support %q: this is not a server node, or it runs a different version", command).
 			WithRemedy("unum status, then run the command on a node whose ROLE is storage or compute-only")
+	}
+	if s.Ready != nil && r.Verb != verbImage { // every command line asks for the image, whatever it is to do
+		if err := s.Ready(ctx, r.Verb); err != nil {
+			return err
+		}
 	}
 	return h(ctx, c, r.Body)
 }

@@ -13,7 +13,7 @@ import (
 // A whole backup and an incremental one that the released program wrote are received as they were sent.
 func TestBackupsOfRelease(t *testing.T) {
 	testenv.Program(t, "getfacl")
-	for _, release := range []string{"0502f17", "74940c2", "ddcf60e5"} {
+	for _, release := range []string{"0502f17", "74940c2", "ddcf60e5", "8c95a328"} {
 		t.Run(release, func(t *testing.T) { receiveRelease(t, release) })
 	}
 }

@@ -265,6 +265,12 @@ type Keep struct {
 	left  leftover
 }
 
+// IsKept reports whether a guard keeps the mount at dir for the next process.
+func IsKept(dir string) bool {
+	minor, ok := mounted(dir)
+	return ok && len(guards(minor)) > 0
+}
+
 // Inherit takes over the mount at dir, if its process was killed and a guard has it,
 // or else begins anew. Where it cannot be taken over it ends; so does one that another
 // owner has left, for it shows another tree.

@@ -3,8 +3,6 @@ package fusefs
 import (
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/unum-os/unum/internal/base/errs"
 )
 
@@ -50,16 +48,6 @@ func (m *Mount) prepareMemory() {
 		memory.head[headInbox].Store(1)
 		m.inbox = memory.inbox
 	}
-}
-
-// HasInbox reports whether the mount's Memory has an inbox, so that release 0.4 could not take the mount over.
-func (m *Mount) HasInbox() bool {
-	memory := m.memory()
-	if memory == nil {
-		return false
-	}
-	var st unix.Stat_t
-	return memory.keepsRequests() || unix.Fstat(memory.fd, &st) != nil || st.Size != memorySize
 }
 
 // keep starts the guard.

@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/gossip"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/multiraft"
+	"github.com/unum-os/unum/internal/cluster/rpc"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/fs/server"
@@ -35,6 +36,7 @@ type GateConfig struct {
 	File    *datadir.NodeFile
 	Holder  *pki.Holder
 	Keys    rekey.Keys
+	RPC     *rpc.Endpoint
 	State   *stateclient.Client
 	Catalog *catalog.Catalog
 	Tracker *members.Tracker
@@ -44,14 +46,17 @@ type GateConfig struct {
 type Gate struct {
 	cfg GateConfig
 
-	unknown *unknownPeers
-	limiter limiter
-	refused refusalCounts
-	proofs  sync.Map // ids.Node to verified
+	unknown  *unknownPeers
+	limiter  limiter
+	refused  refusalCounts
+	releases clientReleases
+	proofs   sync.Map // ids.Node to verified
 }
 
 // NewGate creates the Gate.
-func NewGate(cfg GateConfig) *Gate { return &Gate{cfg: cfg, unknown: newUnknownPeers()} }
+func NewGate(cfg GateConfig) *Gate {
+	return &Gate{cfg: cfg, unknown: newUnknownPeers(), releases: clientReleases{byNode: map[ids.Node]clientRelease{}}}
+}
 
 // allowedMethods lists what witnesses and clients may call. Storage nodes are trusted and may call everything.
 var allowedMethods = map[pki.Role][]string{
@@ -73,6 +78,11 @@ func (gt *Gate) Permit(p pki.Peer, what string) error {
 		}
 		gt.unknown.meet(p)
 		return errs.E(errs.Unavailable, "", "", "%v is not known to this node yet", p.Node)
+	}
+	if p.Role == pki.RoleClient && what != MethodRenew { // an old client keeps its certificate, to return after its upgrade
+		if err := gt.checkClientRelease(p.Node); err != nil {
+			return err
+		}
 	}
 	if p.Role == pki.RoleStore || slices.Contains(allowedMethods[p.Role], what) {
 		return nil

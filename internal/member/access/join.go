@@ -40,7 +40,7 @@ type JoinRequest struct {
 	Labels   map[string]string `cbor:"6,keyasint,omitempty"`
 	Renew    ids.Node          `cbor:"7,keyasint,omitempty"` // a new certificate for this node; the key in CSR proves it
 
-	Newest clusterversion.Version `cbor:"8,keyasint,omitempty"` // the highest that the machine supports; release 0.4 sends none
+	Newest clusterversion.Version `cbor:"8,keyasint,omitempty"` // the highest that the machine supports
 }
 
 // JoinReply gives a machine its identity as a node.
@@ -51,7 +51,7 @@ type JoinReply struct {
 	Peers     map[ids.Node]string `cbor:"4,keyasint"`           // the storage nodes
 	Role      state.Role          `cbor:"5,keyasint"`
 
-	Version clusterversion.Version `cbor:"6,keyasint,omitempty"` // decides the format of the data directory; release 0.4 sends none
+	Version clusterversion.Version `cbor:"6,keyasint,omitempty"` // decides the format of the data directory
 }
 
 // ServeJoin answers machines without a valid certificate. If this node cannot sign, it forwards the request.
@@ -176,17 +176,24 @@ func (au *Authority) requestedRole(add *state.AddMember) (state.Role, error) {
 	return 0, err
 }
 
-// checkRelease returns the cluster version that server nodes and witnesses must support, and refuses one that does not.
+// checkRelease returns the cluster version that server nodes and witnesses must support, and refuses a machine whose
+// release is too old for its role.
 func (au *Authority) checkRelease(q *JoinRequest, role state.Role) (clusterversion.Version, error) {
 	if err := au.cfg.Catalog.Refresh(); err != nil {
 		return 0, err
 	}
-	needed, supported := au.cfg.Catalog.TargetVersion(), max(q.Newest, clusterversion.Release04)
-	if supported < needed && (role == state.RoleStore || role == state.RoleWitness) {
-		return 0, errs.E(errs.NotSupported, "", "", "the cluster needs release %v or later on server nodes and witnesses, and this machine runs %v", needed, supported).
+	if au.cfg.Catalog.Version() < clusterversion.Oldest {
+		return 0, errs.E(errs.Unavailable, "", "", "the cluster admits no node until its conversion has finished").WithRemedy("unum status on a server node")
+	}
+	target, needed := au.cfg.Catalog.TargetVersion(), clusterversion.Oldest
+	if role == state.RoleStore || role == state.RoleWitness {
+		needed = target
+	}
+	if q.Newest < needed {
+		return 0, errs.E(errs.NotSupported, "", "", "the cluster needs release %v or later on this machine", needed).
 			WithRemedy("upgrade Unum on this machine, and join again with the same token")
 	}
-	return needed, nil
+	return target, nil
 }
 
 // serveLogin spends an invitation for a user of the node that asks.

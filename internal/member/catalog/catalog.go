@@ -1,7 +1,6 @@
 package catalog
 
 import (
-	"cmp"
 	"context"
 	"log/slog"
 	"math"
@@ -215,10 +214,9 @@ func (cat *Catalog) Set(l Snapshot) bool {
 	} else if placed == nil || !reflect.DeepEqual(placed.Table, l.Blocks) {
 		placed = NewPlacement(l.Blocks)
 	}
-	version := cmp.Or(l.Version, cat.Version()) // in a mixed cluster, only some of the senders know it
 	volumes := cat.volumes.apply(&l.Volumes, cat.now.Load().volumes)
 	cat.now.Store(&contents{members: m, volumes: volumes, policy: l.Policy, patience: l.Patience, drained: l.Drained, power: l.Power, placement: placed, maintenance: l.Maintenance,
-		version: version, intended: l.Intended})
+		version: l.Version, intended: l.Intended})
 	cat.cfg.Changed()
 	cat.changed.Notify()
 	return true
@@ -239,6 +237,6 @@ type Snapshot struct {
 	Power       map[ids.Node]power.Summary `cbor:"120,keyasint,omitempty"`
 	Maintenance map[ids.Node]int64         `cbor:"121,keyasint,omitempty"` // when it ends, in Unix seconds
 
-	Version  clusterversion.Version `cbor:"122,keyasint,omitempty"` // release 0.4 sends neither
+	Version  clusterversion.Version `cbor:"122,keyasint,omitempty"`
 	Intended clusterversion.Version `cbor:"123,keyasint,omitempty"` // see Intent
 }

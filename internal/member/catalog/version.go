@@ -40,7 +40,7 @@ func readVersions(v state.View) (current, intended clusterversion.Version, err e
 }
 
 // Version returns the cluster's version, or an earlier one while this node lags. A node without the cluster state
-// returns 0 while it has heard only from release 0.4.
+// returns 0 until a storage node has answered.
 func (cat *Catalog) Version() clusterversion.Version { return cat.now.Load().version }
 
 // TargetVersion returns the version that every server node and witness must support. It exceeds Version while an

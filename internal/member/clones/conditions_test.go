@@ -12,7 +12,6 @@ import (
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/lineage"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/member/catalog"
@@ -120,19 +119,6 @@ func TestConditions(t *testing.T) {
 				t.Errorf("after a restart, the dispute is %v", err)
 			}
 		})
-	}
-}
-
-func TestRelease04IsACopyOnlyAfterFinalization(t *testing.T) {
-	r := newRig(t)
-	r.greet(peer(2), started)
-	if !r.AdmitSilent(peer(2)) || r.greet(peer(2), started) != lineage.Admit {
-		t.Error("a node cannot go back and forward again")
-	}
-	r.members.Version = clusterversion.Release05
-	r.cfg.Catalog.Set(r.members)
-	if r.AdmitSilent(peer(2)) {
-		t.Error("a snapshot from before the upgrade is admitted")
 	}
 }
 

@@ -22,7 +22,6 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/notify"
-	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/lineage"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/member/catalog"
@@ -271,20 +270,6 @@ func (g *Guard) Meet(peer pki.Peer, ours, theirs lineage.Greeting, probed bool) 
 		g.Hear(peer, theirs.Status)
 	}
 	return verdict
-}
-
-// AdmitSilent implements rpc.Greeter. Until the upgrade is finalized, a node may go back to release 0.4, which does not greet.
-func (g *Guard) AdmitSilent(peer pki.Peer) bool {
-	if g.cfg.Catalog.Version() >= clusterversion.Release05 && g.Known(peer).ID != 0 {
-		return false
-	}
-	g.change(peer, func() {
-		p := g.record.Peers[peer.Node]
-		g.record.Set(peer.Node, lineage.Peer{Key: p.Key, Mark: p.Mark})
-		delete(g.relaying, peer.Node)
-		delete(g.ownCopies, peer.Node)
-	})
-	return true
 }
 
 // FoundCopy implements rpc.Greeter.

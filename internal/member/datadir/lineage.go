@@ -5,7 +5,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/lineage"
 )
 
-// FileLineage holds the node's lineage.Record. Release 0.4 neither reads nor removes it.
+// FileLineage holds the node's lineage.Record.
 const FileLineage = "lineage"
 
 // lineageFile names its node, because the file may outlast that node in the directory.

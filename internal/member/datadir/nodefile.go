@@ -86,10 +86,14 @@ func (r *NodeFile) Update(f func(*Info)) error {
 
 const (
 	// Version is the newest format of the whole data directory. docs/internals/formats.md lists them all.
-	Version = 8
-	// AutomaticVersion is the format of release 0.4, to which a node converts earlier ones when it starts. Server nodes and
-	// witnesses go beyond it only when the upgrade is finalized, and client nodes never do.
-	AutomaticVersion = 7
+	Version = 9
+	// ClientFormat is the format of a client node's directory. It does not follow the cluster's version, so that a client
+	// can return to the previous release at any time.
+	ClientFormat = 7
+	// firstFormat is that of the first release.
+	firstFormat = 4
+	// formatOffset is the difference between a cluster version and its format.
+	formatOffset = Version - int(clusterversion.Newest)
 
 	sumBlank = "--------"
 	sumKey   = `"sum": "`
@@ -101,24 +105,16 @@ func sumOf(b []byte) string { return fmt.Sprintf("%08x", crc32.Checksum(b, casta
 
 // FormatFor returns the format of a server node's or witness's directory at a cluster version that this binary supports.
 // The releases that lack that version refuse the format.
-func FormatFor(v clusterversion.Version) int {
-	if v >= clusterversion.Release05 {
-		return 8
-	}
-	return AutomaticVersion
-}
+func FormatFor(v clusterversion.Version) int { return int(v) + formatOffset }
 
-// ClusterVersion returns the highest cluster version that every release supports which can open the directory.
+// ClusterVersion returns the cluster version that a release must support to run on the directory.
 func (d Info) ClusterVersion() clusterversion.Version {
-	if d.Version >= FormatFor(clusterversion.Release05) {
-		return clusterversion.Release05
-	}
-	return clusterversion.Automatic
+	return clusterversion.Version(max(d.Version-formatOffset, int(clusterversion.Oldest)))
 }
 
-// Encode returns the content of the file, with its checksum. It keeps the format, unless that is below AutomaticVersion.
+// Encode returns the content of the file, with its checksum.
 func (d Info) Encode() ([]byte, error) {
-	d.Version, d.Sum = max(d.Version, AutomaticVersion), sumBlank
+	d.Sum = sumBlank
 	b, err := json.MarshalIndent(d, "", "  ")
 	if err != nil {
 		return nil, err
@@ -134,20 +130,15 @@ func DecodeInfo(b []byte) (Info, error) {
 	if err := json.Unmarshal(b, &d); err != nil {
 		return bad("%v", err)
 	}
-	if d.Sum != "" || d.Version > 2 {
-		blank := bytes.Replace(b, []byte(sumKey+d.Sum), []byte(sumKey+sumBlank), 1)
-		if sum := sumOf(blank); sum != d.Sum {
-			return bad("its checksum is %s, but %q is recorded: the file was damaged or modified", sum, d.Sum)
-		}
+	blank := bytes.Replace(b, []byte(sumKey+d.Sum), []byte(sumKey+sumBlank), 1)
+	if sum := sumOf(blank); sum != d.Sum {
+		return bad("its checksum is %s, but %q is recorded: the file was damaged or modified", sum, d.Sum)
 	}
 	switch {
 	case d.Version > Version:
 		return d, errs.E(errs.NotSupported, "", "", "written by a later version of unum: format %d, this version supports %d", d.Version, Version).
 			WithRemedy("install the version of unum that last ran on this node (unum version shows the current one), or a later one")
-	case d.Version == 1:
-		return d, errs.E(errs.NotSupported, "", "", "written by an earlier version of unum: format 1, this version supports 2 to %d", Version).
-			WithRemedy("start it with the version that last ran on this node, or remove the directory and join again")
-	case d.Version < 1 || d.Node == 0 || d.Cluster == "" || d.Role < state.RoleStore || d.Role > state.RoleWitness:
+	case d.Version < firstFormat || d.Node == 0 || d.Cluster == "" || d.Role < state.RoleStore || d.Role > state.RoleWitness:
 		return bad("the file does not identify a node")
 	}
 	return d, nil
@@ -184,7 +175,7 @@ func EncodeKey(key [32]byte) []byte {
 	return append(key[:], sumOf(key[:])...)
 }
 
-// DecodeKey parses the result of EncodeKey, or the bare key of format 2.
+// DecodeKey parses the result of EncodeKey, or the bare key that a joining node is sent.
 func DecodeKey(b []byte) (key [32]byte, err error) {
 	switch len(b) {
 	case 40:

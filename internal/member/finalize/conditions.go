@@ -43,10 +43,12 @@ func (as *answers) recent() map[ids.Node]answer {
 // RecordReport lets the health condition name a node that is old, or absent if r is nil.
 func (f *Finalizer) RecordReport(id ids.Node, r *members.Report) { f.answers.put(id, answerOf(r)) }
 
-// ReportHealth reports an unfinished upgrade on a server node.
+// ReportHealth reports a cluster version that is too old, and on a server node an unfinished upgrade.
 func (f *Finalizer) ReportHealth(r health.Report) {
-	// Lower versions rise by themselves. Version 0 is also that of a new cluster, and of a replica that is still empty.
-	if v := f.cfg.Catalog.Version(); f.cfg.Role != state.RoleStore || v < clusterversion.Automatic || v >= clusterversion.Newest {
+	if text, remedy := f.describeUnsupported(); text != "" {
+		r.AddWithRemedy(health.ClusterTooOld, "cluster", remedy, "%s", text)
+	}
+	if v := f.cfg.Catalog.Version(); f.cfg.Role != state.RoleStore || v < clusterversion.Oldest || v >= clusterversion.Newest {
 		return
 	}
 	switch s := f.statusFrom(f.answers.recent()); {
@@ -62,6 +64,6 @@ func (f *Finalizer) ReportHealth(r health.Report) {
 // Collectors returns the metric of the cluster's version.
 func (f *Finalizer) Collectors() []prometheus.Collector {
 	return []prometheus.Collector{
-		metric.Gauge("unum_cluster_version", "The cluster's version: 2 stands for release 0.4, and 3 for 0.5.", func() float64 { return float64(f.cfg.Catalog.Version()) }),
+		metric.Gauge("unum_cluster_version", "The cluster's version: 3 stands for release 0.5, and 4 for 0.6.", func() float64 { return float64(f.cfg.Catalog.Version()) }),
 	}
 }

@@ -17,10 +17,10 @@ import (
 
 func TestUnfinishedUpgrade(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		file := datadir.NewNodeFile(datadir.Dir{}, datadir.Info{Version: datadir.AutomaticVersion})
+		file := datadir.NewNodeFile(datadir.Dir{}, datadir.Info{Version: datadir.FormatFor(clusterversion.Oldest)})
 		cat := catalog.New(catalog.Config{File: file, Changed: func() {}})
 		f := New(Config{Self: 1, Role: state.RoleStore, File: file, Catalog: cat})
-		cluster := catalog.Snapshot{Version: clusterversion.Release03, Power: map[ids.Node]power.Summary{3: {Phase: power.Asleep}}}
+		cluster := catalog.Snapshot{Version: clusterversion.Oldest - 1, Power: map[ids.Node]power.Summary{3: {Phase: power.Asleep}}}
 		for i, role := range []state.Role{state.RoleStore, state.RoleStore, state.RoleStore, state.RoleWitness, state.RoleClient} {
 			cluster.Members = append(cluster.Members, state.Member{ID: ids.Node(i + 1), Role: role, State: state.Active})
 		}
@@ -29,21 +29,25 @@ func TestUnfinishedUpgrade(t *testing.T) {
 			cat.Set(cluster)
 			healthtest.Expect(t, f.ReportHealth, want...)
 		}
-		expect() // there is no way back to release 0.3
+		expect() // as in a new cluster
+		f.RecordReport(1, &members.Report{Newest: clusterversion.Newest, Oldest: clusterversion.Oldest})
+		f.RecordReport(2, nil)
+		expect("cluster-too-old cluster;conversion of the cluster is unfinished: n2 does not answer\n;unum upgrade convert")
 
-		cluster.Version = clusterversion.Release04
-		const notFinalized = "upgrade-unfinished cluster;from 0.4 to 0.5 is not finalized;sudo unum upgrade finalize"
+		time.Sleep(2 * answerLife)
+		cluster.Version = clusterversion.Oldest
+		const notFinalized = "upgrade-unfinished cluster;from 0.5 to 0.6 is not finalized;sudo unum upgrade finalize"
 		expect(notFinalized)
 
-		f.RecordReport(1, &members.Report{Newest: clusterversion.Newest, Oldest: clusterversion.Automatic})
-		f.RecordReport(2, &members.Report{})
+		f.RecordReport(1, &members.Report{Newest: clusterversion.Newest, Oldest: clusterversion.Oldest})
+		f.RecordReport(2, &members.Report{Newest: clusterversion.Oldest, Oldest: clusterversion.Oldest})
 		f.RecordReport(3, nil)
 		f.RecordReport(4, nil)
 		f.RecordReport(5, &members.Report{})
-		expect("upgrade-unfinished cluster;is unfinished: n2 runs release 0.4;n3 is asleep;n4 does not answer\n")
+		expect("upgrade-unfinished cluster;is unfinished: n2 runs release 0.5;n3 is asleep;n4 does not answer\n")
 
 		cluster.Intended = clusterversion.Newest
-		expect("upgrade-unfinished cluster;has begun;still has version 0.4: n1 has not converted;n2 runs release 0.4;completes by itself")
+		expect("upgrade-unfinished cluster;has begun;still has version 0.5: n1 has not converted;n2 runs release 0.5;completes by itself")
 
 		cluster.Intended = 0
 		time.Sleep(2 * answerLife)
@@ -52,4 +56,18 @@ func TestUnfinishedUpgrade(t *testing.T) {
 		cluster.Version = clusterversion.Newest
 		expect()
 	})
+}
+
+func TestClientOfAClusterThatIsTooOld(t *testing.T) {
+	file := datadir.NewNodeFile(datadir.Dir{}, datadir.Info{Version: datadir.ClientFormat})
+	cat, informed := catalog.New(catalog.Config{File: file, Changed: func() {}}), false
+	f := New(Config{Self: 2, Role: state.RoleClient, File: file, Catalog: cat, Informed: func() bool { return informed }})
+	healthtest.Expect(t, f.ReportHealth) // offline, it knows no version
+
+	informed = true
+	healthtest.Expect(t, f.ReportHealth, "cluster-too-old cluster;older than a finalized 0.5;install release 0.5 on this machine")
+	cat.Set(catalog.Snapshot{Version: clusterversion.Oldest})
+	if err := f.CheckSupported(); err != nil {
+		t.Error(err)
+	}
 }

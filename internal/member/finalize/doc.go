@@ -12,4 +12,6 @@
 // Invariant: the version rises only after the directories of all server nodes and witnesses refuse earlier releases.
 // Each step is durable, and Run derives the next one from what is stored, so an interruption needs no recovery. Once the
 // intent is recorded, package access admits no server node or witness of an earlier release.
+//
+// A cluster whose directories package migrations has converted takes step 3 too, and reaches clusterversion.Oldest.
 package finalize

@@ -28,17 +28,19 @@ type Config struct {
 	State    *stateclient.Client
 	Catalog  *catalog.Catalog
 	AsCaller objects.Proposer // proposes in the name of the control API's caller
+	Informed func() bool      // see members.Tracker.Informed
 }
 
 // Finalizer begins a finalization, and takes this node's steps in one.
 type Finalizer struct {
-	cfg      Config
-	answers  answers
-	warnOnce sync.Once
+	cfg       Config
+	answers   answers
+	warnOnce  sync.Once
+	supported chan struct{}
 }
 
 // New creates the Finalizer.
-func New(cfg Config) *Finalizer { return &Finalizer{cfg: cfg} }
+func New(cfg Config) *Finalizer { return &Finalizer{cfg: cfg, supported: make(chan struct{})} }
 
 const (
 	op = "finalize the upgrade"
@@ -63,10 +65,6 @@ func (f *Finalizer) Finalize(ctx context.Context) error {
 	}
 	if unfit := status.unfit(); len(unfit) > 0 {
 		return errs.E(errs.Unavailable, op, "", "%s", describe(unfit)).WithRemedy("%s", remedyBlockers+", then run sudo unum upgrade finalize again")
-	}
-	// Right after an upgrade from an earlier release than 0.4, the cluster state may not accept objects yet.
-	if !f.awaitVersion(limited, clusterversion.Automatic) {
-		return errs.E(errs.Timeout, op, "", "the cluster has not reached version %v yet", clusterversion.Automatic).WithRemedy("unum status")
 	}
 	if err := f.recordIntent(limited); err != nil {
 		return errs.Wrap(err, op, "")

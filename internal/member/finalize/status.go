@@ -68,10 +68,19 @@ func (f *Finalizer) Status(ctx context.Context) Status {
 	return f.statusFrom(f.ask(ctx, f.undeclared()))
 }
 
-// undeclared lists the witnesses, and the server nodes that have not declared the newest version.
+// nextVersion returns the version that the cluster is to reach next.
+func (f *Finalizer) nextVersion() clusterversion.Version {
+	if f.cfg.Catalog.Version() < clusterversion.Oldest {
+		return clusterversion.Oldest
+	}
+	return clusterversion.Newest
+}
+
+// undeclared lists the witnesses, and the server nodes that have not declared the next version.
 func (f *Finalizer) undeclared() []state.Member {
+	next := f.nextVersion()
 	return slices.DeleteFunc(f.cfg.Catalog.Members(), func(m state.Member) bool {
-		return m.Role == state.RoleClient || clusterversion.Version(m.Rules) >= clusterversion.Newest
+		return m.Role == state.RoleClient || clusterversion.Version(m.Rules) >= next
 	})
 }
 
@@ -81,6 +90,7 @@ func (f *Finalizer) statusFrom(asked map[ids.Node]answer) Status {
 	if s.Version >= clusterversion.Newest {
 		return s
 	}
+	next := f.nextVersion()
 	s.Finalizing = f.cfg.Catalog.TargetVersion() >= clusterversion.Newest
 	for _, m := range f.undeclared() {
 		a, wasAsked := asked[m.ID]
@@ -92,9 +102,9 @@ func (f *Finalizer) statusFrom(asked map[ids.Node]answer) Status {
 			b.Reason = "is asleep"
 		case !a.given:
 			b.Reason = "does not answer"
-		case a.newest < clusterversion.Newest:
+		case a.newest < next:
 			b.Reason = "runs release " + a.newest.String()
-		case s.Finalizing && a.oldest < clusterversion.Newest:
+		case s.Finalizing && a.oldest < next:
 			b.Reason = reasonConverting
 		default:
 			continue
@@ -111,12 +121,12 @@ type answer struct {
 	newest, oldest clusterversion.Version
 }
 
-// answerOf takes nil for a node that did not answer. Release 0.4 reports no versions.
+// answerOf takes nil for a node that did not answer.
 func answerOf(r *members.Report) answer {
 	if r == nil {
 		return answer{at: time.Now()}
 	}
-	return answer{at: time.Now(), given: true, newest: max(r.Newest, clusterversion.Release04), oldest: r.Oldest}
+	return answer{at: time.Now(), given: true, newest: r.Newest, oldest: r.Oldest}
 }
 
 // ask returns an answer for each of the nodes.

@@ -56,17 +56,11 @@ func (f *Finalizer) declareVersion(ctx context.Context) error {
 	if f.cfg.Role != state.RoleStore || !known || declared >= want {
 		return nil
 	}
-	var waiting error
-	if want > clusterversion.Automatic {
-		if waiting = f.checkWitnesses(ctx, want); waiting != nil {
-			want = clusterversion.Automatic
-		}
-	}
-	if declared >= want {
-		return waiting
+	if err := f.checkWitnesses(ctx, want); err != nil {
+		return err
 	}
 	_, err := f.cfg.State.Do(ctx, state.Command{UpdateMember: &state.UpdateMember{Node: f.cfg.Self, Rules: uint8(want)}})
-	return errors.Join(waiting, err)
+	return err
 }
 
 // checkWitnesses returns nil if no witness can run a release that lacks the version any more.

@@ -78,6 +78,8 @@ const (
 	RepeatedRefusals Code = "repeated-refusals"
 
 	UpgradeUnfinished Code = "upgrade-unfinished"
+	ClusterTooOld     Code = "cluster-too-old"
+	ClientTooOld      Code = "client-too-old"
 
 	HostCertificate Code = "https-certificate"
 	ShareDown       Code = "share-down"
@@ -100,6 +102,7 @@ type Kind struct {
 
 // table has all kinds, in the order in which conditions of one severity are shown.
 var table = []Kind{
+	{ClusterTooOld, Error, "the cluster's version is too old for this node's release, as while a conversion waits for some nodes", "convert and start the nodes that the text names, or remove them; on a client node, install the cluster's release"},
 	{Removed, Error, "this node was removed from its cluster: the other nodes reject its requests", "unum down, then move its data directory away; to rejoin as a new node, run unum token on another node, then run the command that it prints on this one"},
 	{OldCopy, Error, "this machine is a clone or an old copy of a node, and other nodes refuse it; it keeps its data", "if the original still exists, switch this machine off. Otherwise run unum token on another node, then here unum down and unum join --repair ADDR TOKEN, which makes it a new node. If several machines were restored, first read \"Nodes that are virtual machines\" in the guide"},
 	{ReplicasDiffer, Error, "two replicas of a group have committed different entries: disks have lost writes that they had confirmed", "stop all nodes (unum down) and copy the data directories of all voters before anything else: one of them may have the only copy of changes. This node frees no space meanwhile. Then keep one history, as the recovery guide describes under \"Replicas differ\""},
@@ -118,6 +121,7 @@ var table = []Kind{
 	{CopyRefused, Warning, "a clone or an old copy of a member has tried to take part, and is refused", "switch that machine off, or make it a new node: unum status there shows how"},
 	{MemberDead, Warning, "a member does not answer, or a different node answers at its address because the machine rejoined as a new node", "start unum there, or check the network connection to it"},
 	{PowerFailed, Warning, "a node did not suspend or did not wake, and is no longer suspended automatically", "switch the machine on if it is off, and check its power settings; sudo unum power auto, or off, clears this warning"},
+	{ClientTooOld, Warning, "a client node runs a release that is too old for this cluster, and is refused", "upgrade Unum on that machine, which keeps its unsent changes until then"},
 	{OtherVersion, Warning, "a member runs a different version of unum and cannot communicate with this node", "upgrade the older of the two"},
 	{Unreachable, Warning, "a member that is up cannot be reached by other nodes, or cannot reach them", "allow TCP connections to the nodes' port in both directions"},
 	{FewVoters, Warning, "a group has fewer voters than the members allow: it tolerates fewer failures than it could", "start the nodes that are missing"},

@@ -143,6 +143,9 @@ func (tr *Tracker) Accept(from ids.Node, l *catalog.Snapshot) error {
 	return tr.savePeers(l)
 }
 
+// Informed reports whether a storage node has sent its catalog since this node's start.
+func (tr *Tracker) Informed() bool { return tr.heard.Load() != nil }
+
 // savePeers stores the storage nodes' addresses in node.json, for the next start of a node without the cluster
 // state.
 func (tr *Tracker) savePeers(l *catalog.Snapshot) error {

@@ -101,16 +101,18 @@ const DefaultPort = 7400
 // AddrAuto as a node's address makes the node detect its machine's address and follow it.
 const AddrAuto = "auto"
 
+// WouldDetect reports whether a node would detect the address that d records, if nobody gave it one.
+func WouldDetect(d datadir.Info) bool {
+	first, err := Complete("", "")
+	return err == nil && first == d.Addr || slices.ContainsFunc(slices.Collect(maps.Values(d.Peers)), func(to string) bool {
+		return net.JoinHostPort(source(to), strconv.Itoa(DefaultPort)) == d.Addr
+	})
+}
+
 // Configure updates the addresses in d from the command line: given is this node's address and peer another
 // node's. Either may be empty.
 func Configure(d *datadir.Info, given, peer string) error {
 	others := slices.Sorted(maps.Values(d.Peers))
-	if d.Version < 5 { // it did not say who had given the address: one that would be found was
-		first, err := Complete("", "")
-		d.AddrFound = err == nil && first == d.Addr || slices.ContainsFunc(others, func(to string) bool {
-			return net.JoinHostPort(source(to), strconv.Itoa(DefaultPort)) == d.Addr
-		})
-	}
 	switch {
 	case given == AddrAuto:
 		d.AddrFound = true

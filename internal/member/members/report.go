@@ -104,7 +104,7 @@ type Report struct {
 	Behind    bool   `cbor:"18,keyasint,omitempty" json:"-"` // it may lack pieces other than those just written
 
 	// Newest is the highest cluster version that the node's binary supports, and Oldest the version that a binary must
-	// support to open the node's data directory. Release 0.4 sends neither.
+	// support to open the node's data directory.
 	Newest clusterversion.Version `cbor:"19,keyasint,omitempty" json:"-"`
 	Oldest clusterversion.Version `cbor:"20,keyasint,omitempty" json:"-"`
 

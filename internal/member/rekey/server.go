@@ -10,7 +10,6 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/control/api"
@@ -96,8 +95,6 @@ func plan(view state.View, alive func(ids.Node) bool) (out *api.RekeyResponse, c
 		case !m.State.Belongs() || m.Role == state.RoleClient:
 		case m.State == state.Leaving:
 			return nil, nil, errs.E(errs.Busy, "", "", "%v is still leaving, and would receive the new keys", m.ID).WithRemedy("wait until it has left, or remove it")
-		case m.Role == state.RoleStore && m.Rules < queuestate.ExtendedRules:
-			return nil, nil, errs.E(errs.Busy, "", "", "%v has not run this release yet, and would keep the old keys", m.ID).WithRemedy("upgrade or remove it")
 		default:
 			name := m.ID.String()
 			if m.Hostname != name {

@@ -10,6 +10,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/member/members"
+	"github.com/unum-os/unum/internal/store/block"
 	"github.com/unum-os/unum/internal/store/placement"
 )
 
@@ -64,11 +65,13 @@ func (lv *Leaver) uninformed(ctx context.Context, keepers []ids.Node) (why strin
 
 // unsettled describes the compressed stripes that cannot replace this node's pieces yet, or returns "".
 func (lv *Leaver) unsettled(ctx context.Context) (string, error) {
-	if lv.settled.Load() {
-		return "", nil
+	var previous block.Unsettled
+	if p := lv.stripes.Load(); p != nil {
+		previous = *p
 	}
-	n, err := lv.cfg.Collector.SettleStripes(ctx)
-	if lv.settled.Store(err == nil && n == 0); n > 0 {
+	left, err := lv.cfg.Collector.SettleStripes(ctx, previous)
+	lv.stripes.Store(&left)
+	if n := left.Len(); n > 0 && err == nil {
 		return fmt.Sprintf("for the other nodes to confirm their compressed shards of every block (%d are unconfirmed)", n), nil
 	}
 	return "", err
@@ -131,7 +134,7 @@ func (lv *Leaver) Blocker(ctx context.Context, unseated *bool) (string, error) {
 	if !*unseated {
 		*unseated = true
 		lv.fenced.Store(false)
-		lv.settled.Store(false)
+		lv.stripes.Store(nil)
 		lv.caughtUp.Clear()
 		return "for every volume to end the writes that rely on this node", nil
 	}

@@ -66,9 +66,9 @@ type Leaver struct {
 	FlushLimit time.Duration
 
 	attempts  attempts
-	caughtUp  sync.Map    // the keepers that have been told to read all volumes, since this node stopped accepting blocks
-	fenced    atomic.Bool // the volumes refuse new references to the blocks that this node has accepted
-	settled   atomic.Bool // block.Collector.SettleStripes has found nothing to wait for; repeating it is expensive
+	caughtUp  sync.Map                        // the keepers that have been told to read all volumes, since this node stopped accepting blocks
+	fenced    atomic.Bool                     // the volumes refuse new references to the blocks that this node has accepted
+	stripes   atomic.Pointer[block.Unsettled] // what the last check of this attempt has left; nil before the first
 	committed atomic.Bool
 	left      atomic.Bool // the cluster state has recorded it
 	failure   error       // set by RunFlush and RunRecord, which stop one after the other

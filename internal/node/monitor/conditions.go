@@ -190,7 +190,7 @@ func (mo *Monitor) Conditions() []health.Condition {
 	in.Removed, in.Keyless = mo.cfg.Reconciler.Removed(), mo.cfg.Authority.KeyError()
 	in.Reserve, in.ReserveWhole = mo.cfg.Ballast.Size()
 	in.Files, in.MaxFiles = openFiles()
-	checks := []health.Check{mo.cfg.Finalizer.ReportHealth}
+	checks := []health.Check{mo.cfg.Finalizer.ReportHealth, mo.cfg.Gate.ReportHealth}
 	if mo.cfg.Role != state.RoleClient {
 		checks = append(checks, mo.cfg.Guard.ReportHealth)
 	}

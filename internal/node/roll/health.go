@@ -66,7 +66,7 @@ func absence(m *api.Member) error {
 		return errs.E(errs.Unavailable, "", "", "%s is %s", name(m), m.Power).WithRemedy("sudo unum power wake %v; or name the nodes to restart", ids.Node(m.Id))
 	case m.Version == "older" || m.Version == "newer":
 		return errs.E(errs.Unavailable, "", "", "%s runs a release that cannot communicate with this node's", name(m)).
-			WithRemedy("upgrade releases before 0.4 by hand, as the manual describes")
+			WithRemedy("upgrade the older of the two; sudo unum upgrade convert --help says how, if its data is too old")
 	case !m.Alive:
 		return errs.E(errs.Unavailable, "", "", "%s is down", name(m)).WithRemedy("start it; if it will not return, sudo unum remove %v", ids.Node(m.Id))
 	}

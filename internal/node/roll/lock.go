@@ -15,14 +15,13 @@ import (
 	"github.com/unum-os/unum/internal/member/catalog"
 )
 
-// lockKey is the key of the cluster state that holds a lease. Release 0.4 stores it like any other setting.
+// lockKey is the key of the cluster state that holds a lease.
 const lockKey = catalog.RollKey
 
 // lease says which node's command is rolling.
 type lease struct {
-	Node    ids.Node  `json:"node"`
-	Until   time.Time `json:"until"`
-	Drained ids.Node  `json:"drained,omitempty"` // by this roll; the next one undrains it if this one is killed
+	Node  ids.Node  `json:"node"`
+	Until time.Time `json:"until"`
 }
 
 // lockMachine keeps other rolls off this machine until the file is closed or the process ends.
@@ -81,12 +80,12 @@ func (m Machine) readClusterLock(ctx context.Context, self ids.Node) (*clusterLo
 	return l, nil
 }
 
-// hold takes or keeps the lock for a time, and records the node that this roll drains, or 0.
-func (l *clusterLock) hold(ctx context.Context, term time.Duration, drained ids.Node) error {
+// hold takes or keeps the lock for a time.
+func (l *clusterLock) hold(ctx context.Context, term time.Duration) error {
 	if l == nil {
 		return nil
 	}
-	l.lease.Until, l.lease.Drained = time.Now().Add(term).UTC().Truncate(time.Second), drained
+	l.lease.Until = time.Now().Add(term).UTC().Truncate(time.Second)
 	value, err := json.Marshal(l.lease)
 	if err != nil {
 		return err

@@ -31,9 +31,8 @@ const (
 type Options struct {
 	Nodes   []string      // IDs, host names or "."; empty: all server nodes and witnesses
 	Force   bool          // also restart the daemons that run their installed program
-	Drain   bool          // drain the nodes whose mount cannot be kept, instead of refusing
 	Wait    time.Duration // for a new daemon to answer
-	Timeout time.Duration // for a drain, and for the cluster to recover from a restart
+	Timeout time.Duration // for the cluster to recover from a restart
 	Out     io.Writer     // progress
 }
 
@@ -41,10 +40,9 @@ type Options struct {
 type roller struct {
 	Machine
 	Options
-	self    uint64
-	lock    *clusterLock
-	before  []*api.Condition // of all nodes, before the first restart
-	drained ids.Node         // by this roll or a killed one, and not yet undrained
+	self   uint64
+	lock   *clusterLock
+	before []*api.Condition // of all nodes, before the first restart
 }
 
 // Roll restarts daemons one at a time, and stops at the first failure.
@@ -68,11 +66,7 @@ func (m Machine) Roll(ctx context.Context, o Options) error {
 		return errs.Wrap(err, "no daemon was restarted", "")
 	}
 	defer held.Close()
-	defer func() {
-		if r.drained == 0 { // otherwise the lease tells the next roll what to undrain
-			r.lock.release(ctx)
-		}
-	}()
+	defer func() { r.lock.release(ctx) }()
 	steps, err := r.prepare(ctx, st)
 	if err != nil {
 		return errs.Wrap(err, "no daemon was restarted", "")
@@ -102,6 +96,9 @@ func names(nodes []Node) string {
 // prepare checks the cluster and all chosen nodes, takes the cluster's lock, and returns the nodes to restart.
 func (r *roller) prepare(ctx context.Context, st *api.StatusResponse) (steps []Node, err error) {
 	r.self = st.Node
+	if _, err := r.upgradeStatus(ctx); err != nil {
+		return nil, err
+	}
 	switch member(st, r.self).GetRole() {
 	case state.RoleStore.String():
 		if r.lock, err = r.readClusterLock(ctx, ids.Node(r.self)); err != nil {
@@ -128,17 +125,19 @@ func (r *roller) prepare(ctx context.Context, st *api.StatusResponse) (steps []N
 	if steps, err = plan(nodes, r.self, chosen, r.Options); err != nil {
 		return nil, err
 	}
-	if r.lock != nil && r.lock.revision != 0 { // a killed roll has left its lease
-		if err := r.holdLock(ctx, r.lock.lease.Drained); err != nil {
-			return nil, err
-		}
-		if err := r.undrain(ctx); err != nil {
+	if r.lock != nil && r.lock.revision != 0 { // a killed roll has left its lease, which this one then releases
+		if err := r.holdLock(ctx); err != nil {
 			return nil, err
 		}
 	}
 	if len(steps) == 0 {
 		r.say("nothing to restart: the daemons run their installed programs")
 		return nil, nil
+	}
+	for _, n := range nodes {
+		if errors.Is(n.Unknown, errClientTooOld) {
+			r.say("%s: %v", name(n.Member), n.Unknown)
+		}
 	}
 	r.say("restarting %s", names(steps))
 	if voters := len(furthestReplicas(st)[uint64(ids.RecordGroup)].GetVoters()); voters < 3 {
@@ -170,31 +169,9 @@ func (r *roller) choose(ctx context.Context, st *api.StatusResponse) (chosen []u
 	return chosen, err
 }
 
-// holdLock takes the cluster's lock for the longest time that one node can take. drained is the node that the roll has
-// drained or is about to, or 0.
-func (r *roller) holdLock(ctx context.Context, drained ids.Node) error {
-	err := r.lock.hold(ctx, 2*(r.Wait+r.Timeout)+3*upgrade.InspectLimit, drained)
-	if err == nil {
-		r.drained = drained
-	}
-	return err
-}
-
-// undrain lets the node that the roll has drained accept jobs again, even after Ctrl-C.
-func (r *roller) undrain(ctx context.Context) error {
-	if r.drained == 0 {
-		return nil
-	}
-	err := r.ask(context.WithoutCancel(ctx), askLimit, func(ctx context.Context, c *api.Client) error {
-		_, err := c.Node.Undrain(ctx, &api.UndrainRequest{Node: c.NodeName(ctx, r.drained)})
-		return err
-	})
-	if err != nil && !errs.Has(err, errs.NotFound) { // it may have been removed since
-		return errs.E(errs.ClassOf(err), "", "", "%v is still drained: %s", r.drained, errs.Line(err)).WithRemedy("sudo unum undrain %v", r.drained)
-	}
-	r.say("%v takes jobs again", r.drained)
-	r.drained = 0
-	return nil
+// holdLock takes the cluster's lock for the longest time that one node can take.
+func (r *roller) holdLock(ctx context.Context) error {
+	return r.lock.hold(ctx, 2*(r.Wait+r.Timeout)+3*upgrade.InspectLimit)
 }
 
 // hopelessError marks a reason for which further waiting is useless.

@@ -25,7 +25,7 @@ func wantError(t *testing.T, what string, err error, want string) {
 func fitCluster() *api.StatusResponse {
 	st := &api.StatusResponse{Node: 1}
 	for i, role := range []string{"store", "store", "witness", "store"} {
-		m := &api.Member{Id: uint64(i + 1), Role: role, State: "member", Alive: true, Guest: i == 3, Version: "0.4.0",
+		m := &api.Member{Id: uint64(i + 1), Role: role, State: "member", Alive: true, Guest: i == 3, Version: "0.5.0",
 			Self: &api.Self{Mounted: role == "store", Session: role == "store", Uptime: durationpb.New(time.Hour)}}
 		if i < 3 {
 			m.Self.Groups = []*api.Group{{Id: 1, Applied: 100, Voters: []uint64{1, 2, 3}}}
@@ -37,8 +37,8 @@ func fitCluster() *api.StatusResponse {
 }
 
 func TestCheckInstalled(t *testing.T) {
-	for installed, want := range map[string]string{"0.5.1": "", "": "", "0.4.0": "n2 has version 0.4.0 installed"} {
-		s := Survey{Nodes: []Node{{Member: &api.Member{Id: 1}}, {Member: &api.Member{Id: 2}, Info: &api.DaemonInfo{Running: "0.5.0", Installed: installed}}}}
+	for installed, want := range map[string]string{"0.6.1": "", "": "", "0.5.0": "n2 has version 0.5.0 installed"} {
+		s := Survey{Nodes: []Node{{Member: &api.Member{Id: 1}}, {Member: &api.Member{Id: 2}, Info: &api.DaemonInfo{Running: "0.6.0", Installed: installed}}}}
 		wantError(t, installed, s.CheckInstalled(), want)
 	}
 }
@@ -54,7 +54,7 @@ func TestCheckMembers(t *testing.T) {
 		"fit":                 {1, 1, func(*api.Member) {}, ""},
 		"witness down":        {3, 1, down, "n3 is down"},
 		"silent":              {2, 1, func(m *api.Member) { m.Self = nil }, "n2 does not answer"},
-		"release 0.3":         {2, 1, func(m *api.Member) { down(m); m.Version = "older" }, "before 0.4"},
+		"too old":             {2, 1, func(m *api.Member) { down(m); m.Version = "older" }, "upgrade the older"},
 		"asleep, not chosen":  {4, 1, asleep, ""},
 		"asleep and chosen":   {4, 4, asleep, "sudo unum power wake n4"},
 		"leaving":             {2, 1, func(m *api.Member) { m.State = "leaving" }, "n2 is leaving"},
@@ -106,14 +106,13 @@ func TestConditions(t *testing.T) {
 // upgradable returns the nodes of fitCluster, each with a newer program installed.
 func upgradable() (nodes []Node) {
 	for _, m := range fitCluster().Members[:4] {
-		nodes = append(nodes, Node{Member: m, Info: &api.DaemonInfo{Running: "0.4.0", Installed: "0.5.0"}})
+		nodes = append(nodes, Node{Member: m, Info: &api.DaemonInfo{Running: "0.5.0", Installed: "0.6.0"}})
 	}
 	return nodes
 }
 
 func TestPlan(t *testing.T) {
-	oldWitness := func(n []Node) { n[2].Info, n[2].Unknown = nil, errs.E(errs.NotSupported, "", "", "cannot be asked") }
-	noHandOver := func(n []Node) { n[1].Info.MountObstacle = "old kernel" }
+	silent := func(n []Node) { n[2].Info, n[2].Unknown = nil, errs.E(errs.Timeout, "", "", "cannot be asked") }
 	for what, c := range map[string]struct {
 		change        func([]Node)
 		options       Options
@@ -124,16 +123,7 @@ func TestPlan(t *testing.T) {
 		"current, with --force":  {func(n []Node) { n[1].Info.Current = true }, Options{Force: true}, "n2, n3, n1", ""},
 		"an obstacle":            {func(n []Node) { n[0].Info.Obstacle = "broken" }, Options{}, "", "n1: broken"},
 		"an obstacle elsewhere":  {func(n []Node) { n[3].Info.Obstacle = "broken" }, Options{}, "n2, n3, n1", ""},
-		"started by hand":        {func(n []Node) { n[1].Info.LocalOnly = true }, Options{}, "", "sudo unum upgrade roll ."},
-		"no hand-over":           {noHandOver, Options{}, "", "add --drain"},
-		"no hand-over, --drain":  {noHandOver, Options{Drain: true}, "n2, n3, n1", ""},
-		"an old witness":         {oldWitness, Options{}, "", "n3: cannot be asked"},
-		"an old witness on the way back": {func(n []Node) {
-			for _, node := range n {
-				node.Info.Installed = "0.4.0"
-			}
-			oldWitness(n)
-		}, Options{}, "n2, n1", ""},
+		"not inspected":          {silent, Options{}, "", "n3: cannot be asked"},
 	} {
 		nodes := upgradable()
 		c.change(nodes)
@@ -145,20 +135,20 @@ func TestPlan(t *testing.T) {
 }
 
 func TestNextStep(t *testing.T) {
-	s := &Survey{Version: clusterversion.Release04, Nodes: upgradable()}
+	s := &Survey{Version: clusterversion.Oldest - 1, Nodes: upgradable()}
 	want := func(step string) {
 		t.Helper()
 		if got := s.NextStep(); !strings.HasPrefix(got, step) || step == "" && got != "" {
 			t.Errorf("%q, want %q", got, step)
 		}
 	}
+	want(clusterversion.RemedyTooOld)
+	s.Version = clusterversion.Oldest
 	want("sudo unum upgrade roll")
-	s.Nodes[1].Info.LocalOnly = true
-	want("on n2,")
 	s.Nodes[0].Info.Current = true
-	want("install release 0.5 on n1,")
+	want("install release 0.6 on n1,")
 	for _, n := range s.Nodes {
-		n.Member.Version, n.Info.Current = "0.5.0", true
+		n.Member.Version, n.Info.Current = "0.6.0", true
 	}
 	want("sudo unum upgrade finalize")
 	s.Nodes[3].Member.Self = nil

@@ -4,18 +4,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"time"
 
-	"google.golang.org/protobuf/types/known/durationpb"
-
 	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/sys/daemon"
 	"github.com/unum-os/unum/internal/sys/procinfo"
 )
+
+var errNotStarted = errors.New("the new daemon did not start")
 
 // step is the restart of one node.
 type step struct {
@@ -24,57 +22,13 @@ type step struct {
 	prefix string // of its progress lines
 }
 
+// run restarts the daemon, and waits until the cluster is as healthy as before.
 func (s *step) run(ctx context.Context) error {
-	st, err := s.status(ctx)
-	if err != nil {
+	if err := s.holdLock(ctx); err != nil {
 		return err
 	}
-	unmounts := s.node.Info.MountObstacle != ""
-	var drain ids.Node
-	if unmounts && !member(st, s.node.Member.Id).GetDrained() { // the administrator's own drain stays
-		drain = ids.Node(s.node.Member.Id)
-	}
-	if err := s.holdLock(ctx, drain); err != nil {
-		return err
-	}
-	if unmounts {
-		err = s.drainNode(ctx)
-	}
-	if err == nil {
-		err = s.replaceDaemon(ctx, unmounts)
-	}
-	return errors.Join(err, s.undrain(ctx))
-}
-
-// drainNode returns nil when the node has no jobs left.
-func (s *step) drainNode(ctx context.Context) error {
-	s.say("%sdraining, because %s", s.prefix, s.node.Info.MountObstacle)
-	id := ids.Node(s.node.Member.Id)
-	return s.ask(ctx, s.Timeout+askLimit, func(ctx context.Context, c *api.Client) error {
-		stream, err := c.Node.Drain(ctx, &api.DrainRequest{Node: c.NodeName(ctx, id), Timeout: durationpb.New(s.Timeout)})
-		var left []uint64
-		for err == nil {
-			var r *api.DrainResponse
-			if r, err = stream.Recv(); err == nil {
-				left = r.Left
-				s.say("%s%s", s.prefix, r.Text)
-			}
-		}
-		if !errors.Is(err, io.EOF) {
-			return err
-		}
-		if len(left) > 0 {
-			return errs.E(errs.Busy, "", "", "its daemon was not restarted, because these jobs remain after %v: %v", s.Timeout, left).
-				WithRemedy("wait for them, or end them with sudo unum drain --kill %v; then repeat the roll", id)
-		}
-		return nil
-	})
-}
-
-// replaceDaemon restarts the daemon, and waits until the cluster is as healthy as before.
-func (s *step) replaceDaemon(ctx context.Context, allowUnmount bool) error {
 	id := s.node.Member.Id
-	// A drain, or the inspection of many nodes, may have taken long.
+	// The inspection of many nodes, may have taken long.
 	st, err := s.awaitFit(ctx, passingLimit, s.prefix, []uint64{id}, func(st *api.StatusResponse) error { return checkConditions(st.Conditions) })
 	if err != nil {
 		return errs.Wrap(err, "its daemon was not restarted", "")
@@ -85,7 +39,7 @@ func (s *step) replaceDaemon(ctx context.Context, allowUnmount bool) error {
 	}
 	began, log := time.Now(), s.watchLog()
 	s.say("%srestarting from %s into %s", s.prefix, s.node.Info.Running, s.node.Info.Installed)
-	if err := s.restartDaemon(ctx, old, allowUnmount, log); err != nil {
+	if err := s.restartDaemon(ctx, old, log); err != nil {
 		return err
 	}
 	if _, err := s.awaitFit(ctx, s.Timeout, s.prefix, []uint64{id}, func(st *api.StatusResponse) error { return s.checkRecovered(ctx, st) }); err != nil {
@@ -96,23 +50,17 @@ func (s *step) replaceDaemon(ctx context.Context, allowUnmount bool) error {
 }
 
 // restartDaemon returns nil when another daemon answers in place of old, which has just reported.
-func (s *step) restartDaemon(ctx context.Context, old *api.Member, allowUnmount bool, log func() string) error {
+func (s *step) restartDaemon(ctx context.Context, old *api.Member, log func() string) error {
 	reported := time.Now()
-	process := 0 // of a local daemon that replaces itself, or that this command replaces
+	process := 0 // of a local daemon that replaces itself
 	if old.Id == s.self && s.node.Info.Unit == "" {
 		process, _, _ = daemon.Running(s.PidFile)
 	}
 	asking, cancel := context.WithTimeout(ctx, s.Wait)
-	r, askErr := s.restart(asking, s.self, old, allowUnmount) // the answer can be lost with the daemon
+	r, askErr := s.restart(asking, old.Id) // the answer can be lost with the daemon
 	cancel()
 	if refusal := r.GetRefusal(); refusal != "" {
 		return errs.E(errs.Unavailable, "its daemon was not restarted", "", "%s", refusal)
-	}
-	if errors.Is(askErr, errNotStarted) {
-		return s.failure(ctx, errs.Line(askErr), log)
-	}
-	if now, runs, _ := daemon.Running(s.PidFile); process != 0 && runs {
-		process = now
 	}
 	unchanged := false
 	err := s.await(ctx, s.Wait, s.prefix, func() error {
@@ -161,8 +109,8 @@ func (s *step) checkRecovered(ctx context.Context, st *api.StatusResponse) error
 	if m.Version != s.node.Info.Installed {
 		return hopelessError{fmt.Errorf("the node runs version %s instead of %s", m.Version, s.node.Info.Installed)}
 	}
-	info, err := s.inspect(ctx, s.self, m)
-	if err != nil && !errs.Has(err, errs.NotSupported) { // a witness that has gone back to release 0.4 cannot be asked
+	info, err := s.inspect(ctx, m.Id)
+	if err != nil {
 		return err
 	}
 	return checkNewConditions(info.GetConditions(), s.before)

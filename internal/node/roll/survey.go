@@ -44,6 +44,8 @@ func member(st *api.StatusResponse, id uint64) *api.Member {
 	return nil
 }
 
+var errClientTooOld = fmt.Errorf("release %v refuses this client until it runs %v or later", clusterversion.Newest, clusterversion.Oldest)
+
 // inspectAll describes all members.
 func (m Machine) inspectAll(ctx context.Context, st *api.StatusResponse) []Node {
 	nodes := make([]Node, len(st.Members))
@@ -53,6 +55,9 @@ func (m Machine) inspectAll(ctx context.Context, st *api.StatusResponse) []Node 
 		n := &nodes[i]
 		switch n.Member = mb; {
 		case isClient(mb):
+			if release := upgrade.ReleaseOf(mb.Version); release != 0 && release < clusterversion.Oldest {
+				n.Unknown = errClientTooOld
+			}
 		case mb.Self == nil:
 			n.Unknown = absence(mb)
 		case mb.Id != st.Node && member(st, st.Node).GetRole() != state.RoleStore.String():
@@ -61,7 +66,7 @@ func (m Machine) inspectAll(ctx context.Context, st *api.StatusResponse) []Node 
 			slots <- struct{}{}
 			wg.Go(func() {
 				defer func() { <-slots }()
-				n.Info, n.Unknown = m.inspect(ctx, st.Node, mb)
+				n.Info, n.Unknown = m.inspect(ctx, mb.Id)
 			})
 		}
 	}
@@ -73,7 +78,7 @@ func (m Machine) inspectAll(ctx context.Context, st *api.StatusResponse) []Node 
 type Survey struct {
 	Version    clusterversion.Version // of the cluster; 0 if this node does not know it
 	Finalizing bool
-	Blockers   []string // what keeps finalize from succeeding, if the local daemon can tell
+	Blockers   []string // what keeps finalize from succeeding
 	Nodes      []Node
 }
 
@@ -83,23 +88,25 @@ func (m Machine) Survey(ctx context.Context) (*Survey, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Survey{}
-	err = m.ask(ctx, askLimit, func(ctx context.Context, c *api.Client) error {
-		r, err := c.Upgrades.Status(ctx, &api.UpgradeStatusRequest{})
-		s.Version, s.Finalizing, s.Blockers = clusterversion.Version(r.GetClusterVersion()), r.GetFinalizing(), r.GetBlockers()
-		return err
-	})
-	if err != nil && !errs.Has(err, errs.NotSupported) {
+	r, err := m.upgradeStatus(ctx)
+	if err != nil {
 		return nil, err
 	}
-	// The version cannot have risen while a server node runs release 0.4. A client of that release proves nothing.
-	if s.Version == 0 && slices.ContainsFunc(st.Members, func(m *api.Member) bool {
-		return !isClient(m) && upgrade.ReleaseOf(m.Version) == clusterversion.Release04
-	}) {
-		s.Version = clusterversion.Release04
-	}
+	s := &Survey{Version: clusterversion.Version(r.ClusterVersion), Finalizing: r.Finalizing, Blockers: r.Blockers}
 	s.Nodes = m.inspectAll(ctx, st)
 	return s, context.Cause(ctx)
+}
+
+// upgradeStatus asks the local daemon for the cluster's version.
+func (m Machine) upgradeStatus(ctx context.Context) (r *api.UpgradeStatusResponse, err error) {
+	err = m.ask(ctx, askLimit, func(ctx context.Context, c *api.Client) error {
+		r, err = c.Upgrades.Status(ctx, &api.UpgradeStatusRequest{})
+		return err
+	})
+	if errs.Has(err, errs.NotSupported) {
+		return nil, errs.E(errs.NotSupported, "", "", "this node's daemon runs a release before %v", clusterversion.Oldest).WithRemedy("%s", clusterversion.RemedyTooOld)
+	}
+	return r, err
 }
 
 // Waiting returns the features that the cluster version does not allow yet.
@@ -122,15 +129,13 @@ func (s *Survey) CheckInstalled() error {
 
 // NextStep says what the administrator should do; "" if nothing.
 func (s *Survey) NextStep() string {
-	var absent, blocked, stale, byHand, old, unknown []string
+	var absent, blocked, stale, old, unknown []string
 	for _, n := range s.Nodes {
 		isOld := upgrade.ReleaseOf(n.Member.Version) < clusterversion.Newest
 		switch name := name(n.Member); {
 		case isClient(n.Member):
 		case n.Member.Self == nil:
 			absent = append(absent, name)
-		case n.Info == nil && isOld && n.Member.Role == state.RoleWitness.String():
-			byHand = append(byHand, name)
 		case n.Info == nil && isOld:
 			unknown = append(unknown, name)
 		case n.Info == nil:
@@ -139,15 +144,15 @@ func (s *Survey) NextStep() string {
 		case n.Info.Current:
 		case n.Info.Obstacle != "":
 			blocked = append(blocked, name)
-		case n.Info.LocalOnly:
-			byHand = append(byHand, name)
 		default:
 			stale = append(stale, name)
 		}
 	}
 	list := func(names []string) string { return strings.Join(names, ", ") }
 	switch {
-	case len(absent) > 0 && (s.Version < clusterversion.Newest || len(blocked)+len(stale)+len(byHand) > 0):
+	case s.Version != 0 && s.Version < clusterversion.Oldest:
+		return clusterversion.RemedyTooOld
+	case len(absent) > 0 && (s.Version < clusterversion.Newest || len(blocked)+len(stale) > 0):
 		return "start or wake " + list(absent)
 	case len(blocked) > 0:
 		return "remove what keeps " + list(blocked) + " from restarting"
@@ -155,8 +160,6 @@ func (s *Survey) NextStep() string {
 		return "run sudo unum upgrade on a server node, to see what is installed on " + list(unknown)
 	case len(old) > 0:
 		return fmt.Sprintf("install release %v on %s, then run sudo unum upgrade roll", clusterversion.Newest, list(old))
-	case len(byHand) > 0:
-		return "on " + list(byHand) + ", one after the other and with the new version installed: sudo unum upgrade roll ."
 	case len(stale) > 0:
 		return "sudo unum upgrade roll"
 	case s.Version == 0:

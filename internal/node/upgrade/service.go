@@ -20,7 +20,6 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/rpc"
 	"github.com/unum-os/unum/internal/cluster/state"
@@ -29,10 +28,10 @@ import (
 	"github.com/unum-os/unum/internal/sys/daemon"
 )
 
-// The methods between nodes, which release 0.4 lacks.
+// The methods between nodes.
 const (
 	methodInspect = "node.inspect" // nothing -> an api.DaemonInfo as the body
-	methodRestart = "node.restart" // whether to allow an unmount -> the refusal, or ""
+	methodRestart = "node.restart" // false, which release 0.5 decodes -> the refusal, or ""
 )
 
 // InspectLimit bounds the inspection of a daemon, which runs the installed program three times.
@@ -49,7 +48,6 @@ type Config struct {
 	Finalizer  *finalize.Finalizer
 	Oldest     func() clusterversion.Version // the release that the data directory needs
 	Conditions func() []*api.Condition
-	HasInbox   func() bool  // whether the mount's memory has the extension that release 0.4 refuses
 	HandOver   func() error // prepares the mount for a daemon that is certain to follow
 	Restart    func() error // begins the restart; nil if nothing would start the next daemon
 }
@@ -72,12 +70,8 @@ func New(cfg Config) *Service {
 		body, err := proto.Marshal(s.inspect(ctx))
 		return nil, body, err
 	})
-	cfg.RPC.Handle(methodRestart, func(ctx context.Context, from ids.Node, req, _ []byte) (any, []byte, error) {
-		var allowUnmount bool
-		if err := wire.Unmarshal(req, &allowUnmount); err != nil {
-			return nil, nil, err
-		}
-		return s.restart(ctx, from, allowUnmount), nil, nil
+	cfg.RPC.Handle(methodRestart, func(ctx context.Context, from ids.Node, _, _ []byte) (any, []byte, error) {
+		return s.restart(ctx, from), nil, nil
 	})
 	return s
 }
@@ -116,10 +110,10 @@ func (s *Service) Inspect(ctx context.Context, req *api.InspectDaemonRequest) (*
 // Restart implements the control API.
 func (s *Service) Restart(ctx context.Context, req *api.RestartDaemonRequest) (*api.RestartDaemonResponse, error) {
 	if s.isSelf(req.Node) {
-		return &api.RestartDaemonResponse{Refusal: s.restart(ctx, s.cfg.Self, req.AllowUnmount)}, nil
+		return &api.RestartDaemonResponse{Refusal: s.restart(ctx, s.cfg.Self)}, nil
 	}
 	var refusal string
-	_, err := s.call(ctx, req.Node, methodRestart, req.AllowUnmount, &refusal)
+	_, err := s.call(ctx, req.Node, methodRestart, false, &refusal)
 	return &api.RestartDaemonResponse{Refusal: api.Text(refusal)}, err
 }
 
@@ -140,33 +134,20 @@ func (s *Service) inspect(ctx context.Context) *api.DaemonInfo {
 	info := Describe(ctx, daemon.LaunchOf(os.Getpid()), s.cfg.Exe, s.cfg.Build, s.cfg.Oldest())
 	info.Current = info.Current && stampOf(info.Program) == s.started
 	info.Conditions = s.cfg.Conditions()
-	if err := s.checkMount(info.Installed); err != nil {
-		info.MountObstacle = errs.Line(err)
-	}
 	if s.cfg.Restart == nil || s.cfg.Role == state.RoleClient {
 		info.Obstacle = "this daemon cannot restart itself"
 	}
 	return info
 }
 
-// checkMount returns an error if a program of that version could not take the mount over as it is now.
-func (s *Service) checkMount(installed string) error {
-	if ReleaseOf(installed) == clusterversion.Release04 && s.cfg.HasInbox() {
-		return errs.E(errs.NotSupported, "", "", "release 0.4 cannot take the mount over before Linux 6.9, or while saved pages wait")
-	}
-	return nil
-}
-
 // restart begins this daemon's restart, or returns why it does not.
-func (s *Service) restart(ctx context.Context, asker ids.Node, allowUnmount bool) (refusal string) {
+func (s *Service) restart(ctx context.Context, asker ids.Node) (refusal string) {
 	info := s.inspect(ctx)
-	var err error
-	switch {
-	case info.Obstacle != "":
+	if info.Obstacle != "" {
 		return info.Obstacle
-	case info.MountObstacle != "" && !allowUnmount:
-		return info.MountObstacle
-	case info.MountObstacle == "" && s.cfg.Role == state.RoleStore:
+	}
+	var err error
+	if s.cfg.Role == state.RoleStore {
 		err = s.cfg.HandOver() // a daemon that is already ending can only unmount if this fails
 	}
 	if err == nil {
@@ -196,12 +177,10 @@ func (s *Service) CheckSuccessor() error {
 	installed, err := installedVersion(ctx, program)
 	switch release := ReleaseOf(installed); {
 	case errs.Has(err, errs.Timeout):
-	case release == 0:
+	case release == 0 || release >= s.cfg.Oldest():
 		return nil
-	case release < max(s.cfg.Oldest(), clusterversion.Release04):
-		err = CheckVersions(s.cfg.Build, installed, s.cfg.Oldest())
 	default:
-		err = s.checkMount(installed)
+		err = CheckVersions(s.cfg.Build, installed, s.cfg.Oldest())
 	}
 	if err != nil { // not NotSupported, for which unum down prints a text of its own
 		return errs.E(errs.Unavailable, "hand over to", program, "%s", errs.Line(err)).

@@ -14,7 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/sys/daemon"
 )
 
-const v04, v05 = clusterversion.Release04, clusterversion.Release05
+const v05, v06 = clusterversion.Release05, clusterversion.Release06
 
 // wantError checks that err is nil if want is empty, and otherwise contains it.
 func wantError(t *testing.T, what any, err error, want string) {
@@ -30,16 +30,15 @@ func TestCheckVersions(t *testing.T) {
 		oldest             clusterversion.Version
 		want               string
 	}{
-		{"0.4.0-dev.2338", "0.5.0", v04, ""},
-		{"0.5.0", "0.4.0-dev", v04, ""},
-		{"0.5.1", "0.5.0", v05, ""},
-		{"0.5.0", "0.6.0", v05, ""},
-		{"0.5.0", "0.4.0-dev", v05, "was finalized"},
-		{"0.5.0", "0.6.0", v04, "finalized first"},
-		{"0.4.0", "0.6.0", v04, "more than one release"},
-		{"0.0.0", "0.5.0", v04, "the daemon is of release 0.3 or earlier"},
-		{"0.5.0", "0.0.0", v04, "the installed program is of release 0.3 or earlier"},
-		{"0.5.0", "banana", v04, "no known release"},
+		{"0.5.0-dev.2338", "0.6.0", v05, ""},
+		{"0.6.0", "0.5.0-dev", v05, ""},
+		{"0.6.1", "0.6.0", v06, ""},
+		{"0.6.0", "0.7.0", v06, ""},
+		{"0.6.0", "0.5.0-dev", v06, "was finalized"},
+		{"0.6.0", "0.7.0", v05, "finalized first"},
+		{"0.5.0", "0.7.0", v05, "more than one release"},
+		{"0.6.0", "0.0.0", v05, "cannot open the data directory"},
+		{"0.6.0", "banana", v05, "no known release"},
 	} {
 		wantError(t, c, CheckVersions(c.running, c.installed, c.oldest), c.want)
 	}
@@ -88,8 +87,8 @@ func TestDescribeTriesTheSettings(t *testing.T) {
 	l := daemon.Launch{Args: []string{"join", "a:7400", "-", "--config=my.toml", "--new", "1"}}
 	for refused, want := range map[string]string{"up --config=my.toml --new 1 --help": "refuses the node's settings: no", "config --config my.toml": "refuses the node's settings: no",
 		"version --json": "does not run: no", "nothing": ""} {
-		install(t, exe, "0.4.0", `[ "$*" != "`+refused+`" ] || { echo unum: no >&2; exit 125; }`)
-		if got := Describe(t.Context(), l, exe, "0.5.0", v04).Obstacle; (got == "") != (want == "") || !strings.Contains(got, want) {
+		install(t, exe, "0.5.0", `[ "$*" != "`+refused+`" ] || { echo unum: no >&2; exit 125; }`)
+		if got := Describe(t.Context(), l, exe, "0.6.0", v05).Obstacle; (got == "") != (want == "") || !strings.Contains(got, want) {
 			t.Errorf("a program that refuses %q: %q, want %q", refused, got, want)
 		}
 	}
@@ -99,19 +98,17 @@ func TestSuccessor(t *testing.T) {
 	for _, c := range []struct {
 		installed string
 		oldest    clusterversion.Version
-		inbox     bool
 		want      string
 	}{
-		{"0.5.1", v05, true, ""},
-		{"0.4.0", v04, false, ""},
-		{"0.4.0", v04, true, "before Linux 6.9"},
-		{"0.4.0", v05, false, "cannot open the data directory"},
-		{"0.0.0", v04, false, "cannot open the data directory"},
+		{"0.6.1", v06, ""},
+		{"0.5.0", v05, ""},
+		{"0.5.0", v06, "cannot open the data directory"},
+		{"0.0.0", v05, "cannot open the data directory"},
 	} {
 		exe := filepath.Join(t.TempDir(), "unum")
 		var steps []string
-		s := &Service{cfg: Config{Role: state.RoleStore, Build: "0.5.0", Exe: exe, Log: slog.New(slog.DiscardHandler),
-			Oldest: func() clusterversion.Version { return c.oldest }, HasInbox: func() bool { return c.inbox }, Conditions: func() []*api.Condition { return nil },
+		s := &Service{cfg: Config{Role: state.RoleStore, Build: "0.6.0", Exe: exe, Log: slog.New(slog.DiscardHandler),
+			Oldest: func() clusterversion.Version { return c.oldest }, Conditions: func() []*api.Condition { return nil },
 			HandOver: func() error { steps = append(steps, "hand over"); return nil }, Restart: func() error { steps = append(steps, "restart"); return nil }}}
 		install(t, exe, c.installed, "")
 		wantError(t, c, s.CheckSuccessor(), c.want)
@@ -120,13 +117,8 @@ func TestSuccessor(t *testing.T) {
 		if c.want == "" {
 			want = []string{"hand over", "restart"}
 		}
-		if refusal := s.restart(t.Context(), 1, false); !strings.Contains(refusal, c.want) || !slices.Equal(steps, want) {
+		if refusal := s.restart(t.Context(), 1); !strings.Contains(refusal, c.want) || !slices.Equal(steps, want) {
 			t.Errorf("%v: refusal %q and steps %q", c, refusal, steps)
-		}
-		if c.inbox && c.want != "" {
-			if refusal := s.restart(t.Context(), 1, true); refusal != "" || !slices.Equal(steps, []string{"restart"}) {
-				t.Errorf("%v, drained: refusal %q and steps %q", c, refusal, steps)
-			}
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package block
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"maps"
@@ -108,32 +109,51 @@ func (gc *Collector) unconfirmedStripes(ctx context.Context, place *placement.Ma
 	return out
 }
 
-// SettleStripes checks the complete, compressed stripes of the blocks of which this node has a piece, and returns how many
-// are not confirmed with one payload yet. Repair counts shards without reading them, so it takes a stripe of two payloads
-// for redundant. A node must therefore not leave before the result is 0. Each call rereads all those stripes.
-func (gc *Collector) SettleStripes(ctx context.Context) (unsettled int, _ error) {
-	place := gc.cfg.Placement()
+// Unsettled lists the blocks of each volume whose stripes are not confirmed with one payload yet.
+type Unsettled map[ids.Volume][]ids.BlockName
+
+// Len returns the number of stripes.
+func (u Unsettled) Len() (n int) {
+	for _, names := range u {
+		n += len(names)
+	}
+	return n
+}
+
+// SettleStripes checks the complete, compressed stripes of the blocks of which this node has a piece, and returns those that
+// are unsettled. Repair counts shards without reading them, so it takes a stripe of two payloads for redundant. A node must
+// therefore not leave before none is left. The check reads the stripes, so a later call takes the previous result, and checks only those.
+func (gc *Collector) SettleStripes(ctx context.Context, previous Unsettled) (Unsettled, error) {
+	place, left := gc.cfg.Placement(), Unsettled{}
 	for _, v := range place.Table().Volumes {
 		if !v.Compressed || !place.Striped(v.ID) {
 			continue
 		}
-		err := gc.cfg.Claims.Each(claimdb.All, v.ID, claimdb.Everything, func(page []claims.Record) error {
-			names := make([]ids.BlockName, len(page))
-			for i := range page {
-				names[i] = page[i].Name
-			}
+		check := func(names []ids.BlockName) error {
 			all, _ := gc.census.ask(ctx, names)
-			unsettled += len(gc.unconfirmedStripes(ctx, place, v.ID, names, all))
-			for i, h := range all {
-				if h.doubt == nil && !h.complete(place.Stripe(v.ID, names[i])) { // repair knows what that block lacks
-					unsettled--
+			for _, name := range gc.unconfirmedStripes(ctx, place, v.ID, names, all) {
+				if h := all[slices.Index(names, name)]; h.doubt != nil || h.complete(place.Stripe(v.ID, name)) { // otherwise repair knows what the block lacks
+					left[v.ID] = append(left[v.ID], name)
 				}
 			}
 			return context.Cause(ctx)
-		})
+		}
+		var err error
+		if previous == nil {
+			err = gc.cfg.Claims.Each(claimdb.All, v.ID, claimdb.Everything, func(page []claims.Record) error {
+				names := make([]ids.BlockName, len(page))
+				for i := range page {
+					names[i] = page[i].Name
+				}
+				return check(names)
+			})
+		}
+		for names := range slices.Chunk(previous[v.ID], ReadAtOnce) {
+			err = cmp.Or(err, check(names))
+		}
 		if err != nil {
-			return 0, err
+			return previous, err
 		}
 	}
-	return unsettled, nil
+	return left, nil
 }

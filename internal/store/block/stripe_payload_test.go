@@ -297,9 +297,11 @@ func TestLeavingNodeSettlesAStripeOfTwoPayloads(t *testing.T) {
 		if err := s.nodes[leaver].repairer.local.restoreCopy(0, s.write(0, young), young); err != nil { // it has no stripe to wait for
 			t.Fatal(err)
 		}
+		var left Unsettled
 		settle := func(when string, want int) {
-			if got, err := s.nodes[leaver].Collector.SettleStripes(t.Context()); got != want || err != nil {
-				t.Fatalf("%s: %d stripes are unsettled, want %d: %v", when, got, want, err)
+			var err error
+			if left, err = s.nodes[leaver].Collector.SettleStripes(t.Context(), left); left.Len() != want || err != nil {
+				t.Fatalf("%s: %d stripes are unsettled, want %d: %v", when, left.Len(), want, err)
 			}
 		}
 		set(s.cluster, s.fails, holders[1], errs.Busy.Err())

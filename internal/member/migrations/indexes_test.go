@@ -1,4 +1,4 @@
-package datadir
+package migrations
 
 import (
 	"fmt"
@@ -6,11 +6,12 @@ import (
 
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/member/datadir"
 )
 
-func TestUpgradeNeedsSpaceForIndexes(t *testing.T) {
+func TestConversionNeedsSpaceForIndexes(t *testing.T) {
 	fs := disk.NewMem()
-	dir := Dir{Path: "/data", FS: fs}
+	dir := datadir.Dir{Path: "/data", FS: fs}
 	for _, store := range []string{"/data/blocks", "/hdd/unum/blocks"} {
 		if err := fs.MkdirAll(store, 0o700); err != nil {
 			t.Fatal(err)
@@ -24,19 +25,16 @@ func TestUpgradeNeedsSpaceForIndexes(t *testing.T) {
 		}
 	}
 	fs.SetSize(60 * indexBytes)
-	if err := dir.CheckUpgrade(6, nil); err != nil {
+	if err := checkSpaceForIndexes(Node{Dir: dir}); err != nil {
 		t.Error("one disk:", err)
 	}
-	if err := dir.CheckUpgrade(6, []string{"/hdd"}); !errs.Has(err, errs.NoSpace) {
+	if err := checkSpaceForIndexes(Node{dir, []string{"/hdd"}}); !errs.Has(err, errs.NoSpace) {
 		t.Error("two disks:", err)
 	}
 	manifest, _ := fs.Create("/data/disks.json", "")
 	manifest.Write([]byte(`{"/hdd": {"cluster": "c"}}`))
 	manifest.Close()
-	if err := dir.CheckUpgrade(6, nil); !errs.Has(err, errs.NoSpace) {
+	if err := checkSpaceForIndexes(Node{Dir: dir}); !errs.Has(err, errs.NoSpace) {
 		t.Error("a disk that the settings no longer name:", err)
-	}
-	if err := dir.CheckUpgrade(Version, []string{"/hdd"}); err != nil {
-		t.Error("after the conversion:", err)
 	}
 }
