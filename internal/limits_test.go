@@ -26,7 +26,7 @@ const module = "github.com/unum-os/unum/"
 // flags, descriptors, keys, exits. A name that ends in * stands for all that begin so.
 var noLimits = []string{
 	"internal/base/errs.code*",
-	"internal/fs/fusefs.op*", "internal/fs/fusefs.notify*", "internal/fs/vfs.Xattr*", "internal/fs/fusefs.guardAbort", "internal/fs/fusefs.guardFuse", "internal/fs/fusefs.guardMemory", "internal/fs/fusefs.guardExpired", "internal/fs/fusefs.head*", "internal/fs/fusefs.seg[ONH]*", "internal/fs/fusefs.entry*", "internal/fs/fusefs.slotRequest", "internal/fs/fusefs.SlotOthers", "internal/fs/fusefs.memoryFormat", "internal/fs/fusefs.memoryBefore", "internal/fs/fusefs.resentBit", "internal/fs/fusefs.notedLookup", "internal/fs/fusefs.rootAlias",
+	"internal/fs/fusefs.op*", "internal/fs/fusefs.notify*", "internal/fs/vfs.Xattr*", "internal/fs/fusefs.guardAbort", "internal/fs/fusefs.guardFuse", "internal/fs/fusefs.guardMemory", "internal/fs/fusefs.guardExpired", "internal/fs/fusefs.head*", "internal/fs/fusefs.seg[ONH]*", "internal/fs/fusefs.entry*", "internal/fs/fusefs.slotRequest", "internal/fs/fusefs.SlotOthers", "internal/fs/fusefs.memoryFormat", "internal/fs/fusefs.resentBit", "internal/fs/fusefs.notedLookup", "internal/fs/fusefs.rootAlias",
 	"internal/fs/journal.Uncut",
 	"internal/lab.labFailure", "internal/lab.shutdownNoLogFlush",
 	"internal/auth/principal.NoUID",

@@ -58,9 +58,8 @@ func TestPackageOrder(t *testing.T) {
 	testenv.Program(t, "dpkg")
 	debian := func(version string) string { return output(t, ".", "../packaging/deb-version", version) }
 	for _, ascending := range [][]string{
-		{"0.0.0-1559-g74940c2", "0.0.0-unknown", "0.3.0", output(t, ".", "./version")}, // release 0.3 from a clone, an archive and a tag
-		{"0.4.0-dev", "0.4.0-dev.2338", "0.4.0", output(t, ".", "./version")},          // release 0.4 from an archive, from a clone, and without -dev
-		{"0.4.0-dev", "0.4.0-dev-dirty", "0.4.0-dev.999", "0.4.0-dev.999-dirty", "0.4.0-dev.1000", "0.4.0", "0.4.0-dirty", "0.5.0-dev"},
+		{"0.0.0-1559-g74940c2", "0.0.0-unknown", "0.5.0", output(t, ".", "./version")}, // a build that has no version, from a clone and an archive
+		{"0.5.0-dev", "0.5.0-dev-dirty", "0.5.0-dev.999", "0.5.0-dev.999-dirty", "0.5.0-dev.1000", "0.5.0", "0.5.0-dirty", "0.6.0-dev"},
 	} {
 		for i, later := range ascending[1:] {
 			output(t, ".", "dpkg", "--compare-versions", debian(ascending[i]), "lt", debian(later))

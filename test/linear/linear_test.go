@@ -270,6 +270,8 @@ func TestLinearizable(t *testing.T) {
 // TestLinearizableBeforeFinalize is the same in a cluster that still uses the formats of the latest release.
 func TestLinearizableBeforeFinalize(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Upgrade)
+	harness.Release(t, harness.LatestRelease)
+	testenv.ParallelAfterSetup(t)
 	linearizable(t, harness.UpBeforeFinalize, linAllFaults())
 }
 

@@ -11,7 +11,7 @@ import (
 func TestAuthMethodIsFoundOnce(t *testing.T) {
 	p := newStrictProvider(t, secretBasic)
 	c := p.client(nil)
-	p.wantRefreshes(c, true, 4) // as with the settings of release 0.4
+	p.wantRefreshes(c, true, 4) // as with stored settings that name no method
 	p.cfg.AuthMethod = c.AuthMethod()
 	c = p.client(nil)
 	p.wantRefreshes(c, true, 3)

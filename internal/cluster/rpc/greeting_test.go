@@ -1,7 +1,9 @@
 package rpc
 
 import (
+	"errors"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -91,7 +93,6 @@ func TestProbeBeforeCopyCountsAsAlone(t *testing.T) {
 		alone                   bool
 	}{
 		"the original answers":          {greeter(old), greeter(original), false},
-		"the copy is of release 0.4":    {nil, greeter(original), false},
 		"only another old copy answers": {greeter(old), greeter(old), true},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -120,5 +121,21 @@ func TestProbeBeforeCopyCountsAsAlone(t *testing.T) {
 				t.Errorf("the copy was found alone: %v, want %v", n1.alone, c.alone)
 			}
 		})
+	}
+}
+
+func TestPeerThatDoesNotGreetIsTooOld(t *testing.T) {
+	n := newLAN(t)
+	current := n.start(1, nil, func(e *Endpoint) {
+		e.cfg.Greeter = &memoryGreeter{record: lineage.Record{Own: lineage.Lineage{{Start: 1, ID: 1}}}}
+		echo(e)
+	})
+	silent := n.start(2, nil, echo)
+	var other *OtherVersion
+	if _, err := current.Call(t.Context(), 2, "echo", nil, nil, nil); !errors.As(err, &other) || !other.Older() || !strings.Contains(err.Error(), "upgrade unum there") {
+		t.Errorf("a call to it: %v", err)
+	}
+	if _, err := silent.Call(t.Context(), 1, "echo", nil, nil, nil); err == nil {
+		t.Error("its call is served")
 	}
 }

@@ -114,11 +114,11 @@ func TestMovesAreKept(t *testing.T) {
 		j = running(next.Incarnation, next.Node, next.Move)
 		return sure(r.view().Job(1)).Migrations
 	}
-	for _, rules := range []uint8{Rules - 1, Rules} {
+	for _, rules := range []uint8{moveRules - 1, moveRules} {
 		for n := range ids.Node(4) {
 			r.must(supports(n+1, rules))
 		}
-		if got := move("why", j.Move+100); (len(got) == 1) != (rules == Rules) { // a replica of release 0.4 keeps none
+		if got := move("why", j.Move+100); (len(got) == 1) != (rules == moveRules) {
 			t.Fatalf("rule version %d: %v", rules, got)
 		}
 	}

@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/cluster/kv"
 )
 
 const (
@@ -15,12 +14,6 @@ const (
 	// MaxSmallPages is how many small pages there are. The first PageParts are the machines' own.
 	MaxSmallPages = MaxPages * PageParts
 )
-
-// SmallPages reports whether the cluster has reached SmallPageRules.
-func (v View) SmallPages() (ok bool, err error) {
-	defer kv.Catch(&err)
-	return v.s.counters().Rules >= SmallPageRules, nil
-}
 
 // grantNumbers sees to it that who asks owns as many pages as it wants, as long as there
 // are any, and returns all that it owns. The highest go first: a node whose kernel knows

@@ -133,7 +133,7 @@ func TestQueueNeedsItsRules(t *testing.T) {
 
 	ended := jobstate.Job{ID: 5, Home: 1, Node: 1, State: jobstate.Killed, CPU: 7e6, Peak: 1, Cause: jobstate.OverTime}
 	q.tell(ended)
-	if j := sure(q.view().Job(5)); j.Peak != 0 || j.Cause != 0 || len(sure(q.view().Usage(0, qs.Hour))) != 0 || sure(q.view().QueueRules()) {
+	if j := sure(q.view().Job(5)); j.Peak != 0 || j.Cause != 0 || len(sure(q.view().Usage(0, qs.Hour))) != 0 || sure(q.view().Info()).Rules >= qs.Rules {
 		t.Fatalf("rule version 0 recorded %+v, or its usage", j)
 	}
 
@@ -143,7 +143,7 @@ func TestQueueNeedsItsRules(t *testing.T) {
 	q.tell(ended)
 	q.tell(ended)
 	usage := sure(q.view().Usage(0, qs.Hour))
-	if j := sure(q.view().Job(6)); j.Peak != 1 || !slices.Equal(usage, []qs.Usage{{Jobs: 1, CPU: 7}}) || !sure(q.view().QueueRules()) {
+	if j := sure(q.view().Job(6)); j.Peak != 1 || !slices.Equal(usage, []qs.Usage{{Jobs: 1, CPU: 7}}) || sure(q.view().Info()).Rules < qs.Rules {
 		t.Fatalf("rule version 1 recorded %+v and %+v", j, usage)
 	}
 }

@@ -64,18 +64,6 @@ func notQueued(id ids.Job, what string) error {
 	return errs.E(errs.NotFound, "", "", "job %d has no %s in the queue", id, what)
 }
 
-// QueueRules reports whether the cluster's rule version allows queue commands.
-func (v View) QueueRules() (ok bool, err error) {
-	defer kv.Catch(&err)
-	return v.s.counters().Rules >= queuestate.Rules, nil
-}
-
-// ExtendedQueueRules reports whether the cluster's rule version allows what queuestate.ExtendedRules lists.
-func (v View) ExtendedQueueRules() (ok bool, err error) {
-	defer kv.Catch(&err)
-	return v.s.counters().Rules >= queuestate.ExtendedRules, nil
-}
-
 // QueueSettingsName is the name of the only object of kind QueueSettingsObject.
 const QueueSettingsName = "queue"
 

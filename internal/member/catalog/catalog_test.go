@@ -5,7 +5,6 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/member/datadir"
 )
@@ -47,15 +46,5 @@ func TestSuccessor(t *testing.T) {
 		if got := c.Successor(list.Members[p-1]); got != want {
 			t.Errorf("after %v came %v, want %v", p, got, want)
 		}
-	}
-}
-
-// Release 0.4 sends its catalog without a version.
-func TestVersionOutlastsCatalogOfOlderRelease(t *testing.T) {
-	c := New(Config{Self: 1, File: datadir.NewNodeFile(datadir.Dir{}, datadir.Info{}), Changed: func() {}})
-	c.Set(Snapshot{Revision: 1, Version: clusterversion.Release04})
-	c.Set(Snapshot{Revision: 2})
-	if got := c.Version(); got != clusterversion.Release04 {
-		t.Errorf("version %v", got)
 	}
 }
