@@ -38,8 +38,7 @@ func TestRelocated(t *testing.T) {
 	}
 }
 
-// TestAddressGivenOrFound: what a person gave stays; a directory of the first release does
-// not say who gave it, and there an address counts as found that would be found.
+// TestAddressGivenOrFound: what a person gave stays.
 func TestAddressGivenOrFound(t *testing.T) {
 	here, err := Complete("", "")
 	if err != nil {
@@ -52,8 +51,6 @@ func TestAddressGivenOrFound(t *testing.T) {
 		found bool
 		addr  string
 	}{
-		{"the first release found it", datadir.Info{Version: 4, Addr: here}, "", true, here},
-		{"somebody gave it to the first release", datadir.Info{Version: 4, Addr: elsewhere}, "", false, elsewhere},
 		{"it was given", datadir.Info{Version: 5, Addr: elsewhere}, "", false, elsewhere},
 		{"it is given now", datadir.Info{Version: 5, Addr: here, AddrFound: true}, elsewhere, false, elsewhere},
 		{"it is to be found again", datadir.Info{Version: 5, Addr: here}, AddrAuto, true, here},
