@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/state"
@@ -315,8 +316,8 @@ func FuzzRestore(f *testing.F) {
 }
 
 // Only the version keeps an older release from restoring a document without the parts that it does not know.
-func TestDocumentHasTheClusterVersion(t *testing.T) {
-	same(t, "version", original(t).export(nil).Rules, state.Rules)
+func TestDocumentNamesTheVersionThatItNeeds(t *testing.T) {
+	same(t, "version", original(t).export(nil).Rules, uint8(clusterversion.Oldest))
 }
 
 // A backup of release 0.4 names an older version, and has the lease of a roll if it was taken during one. That would

@@ -13,6 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/gateway/shares"
@@ -84,7 +85,8 @@ func (e *exporter) cluster() error {
 	if err != nil {
 		return err
 	}
-	e.doc = Document{Rules: info.Rules, Mount: e.Mount, NextJob: info.NextJob, Nodes: map[ids.Node]string{}}
+	// No definition needs a feature of a later version, so the previous release can restore the document.
+	e.doc = Document{Rules: uint8(clusterversion.Oldest), Mount: e.Mount, NextJob: info.NextJob, Nodes: map[ids.Node]string{}}
 	members, err := e.View.Members()
 	for _, m := range members {
 		if e.members[m.ID] = m; m.Role == state.RoleStore {

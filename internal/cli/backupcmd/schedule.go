@@ -150,7 +150,7 @@ func (f *scheduleFlags) add(ctx context.Context, in invocation, c *api.Client) e
 			return err
 		}
 		where = ids.Node(st.Node).String()
-		f.spec.Flags = [][2]string{{"on", where}}
+		f.spec.Flags = [][2]string{{"on", c.NodeName(ctx, ids.Node(st.Node))}}
 	} else if err := f.storeCredentials(ctx, in, c); err != nil {
 		return err
 	}

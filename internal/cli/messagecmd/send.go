@@ -14,7 +14,6 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/printable"
-	"github.com/unum-os/unum/internal/base/textfile"
 	"github.com/unum-os/unum/internal/base/units"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/message"
@@ -113,9 +112,12 @@ than the error says.` + k.choose("", " The command waits while the port is full.
 
 // sendLines sends each line as soon as it has come. Those that come during a send form the next batch.
 func sendLines(ctx context.Context, c *message.Channel, input io.Reader) error {
-	in, sent := bufio.NewReaderSize(textfile.NewReader(input), readAhead), 0
+	in, sent := bufio.NewReaderSize(input, readAhead), 0
 	for {
 		batch, ended := cmdenv.Interruptibly(ctx, func() ([]message.Message, error) { return readLines(in) })
+		if sent == 0 && len(batch) > 0 {
+			batch[0].Data = bytes.TrimPrefix(batch[0].Data, []byte("\uFEFF"))
+		}
 		numbers, err := c.Send(ctx, batch...)
 		switch sent += len(numbers); {
 		case err == nil && ended == nil:

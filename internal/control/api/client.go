@@ -5,7 +5,6 @@ import (
 	"errors"
 	"net"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -63,7 +62,7 @@ type Client struct {
 	cc   *grpc.ClientConn
 	dial func(context.Context) (net.Conn, error)
 
-	unchecked atomic.Bool // see refuseOldDaemon
+	path string // of the socket, for refuseOldDaemon; empty unless the client is from Dial
 
 	mu     sync.Mutex    // guards what follows
 	ready  net.Conn      // connected already, for the first call
@@ -84,7 +83,7 @@ func Dial(ctx context.Context, path string) (*Client, error) {
 		return nil, errors.Join(err, conn.Close())
 	}
 	c.ready, c.dialed = conn, clock.Now()
-	c.unchecked.Store(true)
+	c.path = path
 	return c, nil
 }
 

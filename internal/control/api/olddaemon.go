@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"fmt"
+	sync "sync"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
@@ -14,6 +15,9 @@ import (
 // keeps running when its program is replaced.
 const oldestMinor = 47
 
+// checkedSockets has the paths whose daemon is recent enough, because some commands connect once for each request.
+var checkedSockets sync.Map
+
 type oldDaemonAllowed struct{}
 
 // AllowOldDaemon returns a context whose calls also reach a daemon before release 0.5. It is for the commands that
@@ -22,9 +26,9 @@ func AllowOldDaemon(ctx context.Context) context.Context {
 	return context.WithValue(ctx, oldDaemonAllowed{}, true)
 }
 
-// refuseOldDaemon asks for the daemon's version before the first call of a client from Dial.
+// refuseOldDaemon asks for the daemon's version before this process's first call on a socket.
 func (c *Client) refuseOldDaemon(ctx context.Context) error {
-	if !c.unchecked.Load() || ctx.Value(oldDaemonAllowed{}) != nil {
+	if _, passed := checkedSockets.Load(c.path); passed || c.path == "" || ctx.Value(oldDaemonAllowed{}) != nil {
 		return nil
 	}
 	var header metadata.MD // it has the version even if the daemon refuses this caller or method
@@ -38,6 +42,6 @@ func (c *Client) refuseOldDaemon(ctx context.Context) error {
 		return errs.E(errs.NotSupported, "", "", "the running daemon is of a release before 0.5, which this command cannot use").
 			WithRemedy("sudo unum down, then start the daemon again; or put its own release of unum back")
 	}
-	c.unchecked.Store(false)
+	checkedSockets.Store(c.path, true)
 	return nil
 }
