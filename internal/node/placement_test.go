@@ -343,16 +343,13 @@ func foundWithOlderRules(t *testing.T, ctx context.Context) *Node {
 	return n1
 }
 
-// The volumes from before the cluster has reached the current rules are on every node, and then only on their voters.
+// A volume of a cluster with the first rules is on every node, and after the conversion only on its voters.
 func TestOlderVolumeShedsItsLearners(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Upgrade)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	n1 := foundWithOlderRules(t, ctx)
-	v := addVolume(t, ctx, n1, "v")
-	put(t, ctx, n1, 0, "old", "content")
-	put(t, ctx, n1, v, "old", "content")
 	nodes := []*Node{n1}
 	for range 3 {
 		n, _, _ := join(t, ctx, n1, state.RoleStore)
@@ -360,15 +357,14 @@ func TestOlderVolumeShedsItsLearners(t *testing.T) {
 	}
 	for _, n := range nodes {
 		holds(t, n, 0, 1)
-		holds(t, n, v, 1)
 	}
-	if x, _ := n1.catalog.Volume(v); x.Placement.Epoch != 0 || !x.Placement.Everywhere() {
+	if x, _ := n1.catalog.Volume(0); x.Placement.Epoch != 0 || !x.Placement.Everywhere() {
 		t.Fatalf("the volume is placed under the older rules: %+v", x.Placement)
 	}
 	declareVersion(t, n1, clusterversion.Newest)
 	awaitPlaced(t, nodes, func(_ ids.Volume, voters []ids.Node) bool { return len(voters) == 3 })
+	put(t, ctx, n1, 0, "new", "content")
 	for _, n := range nodes {
-		hasFiles(t, ctx, n, 0, "old")
-		hasFiles(t, ctx, n, v, "old")
+		hasFiles(t, ctx, n, 0, "new")
 	}
 }

@@ -93,8 +93,7 @@ func refusesUnconverted(t *testing.T, cfg Config) {
 	}
 }
 
-// opensWhole converts and starts a node, compares its tree with a list, and waits until its volumes have correct indexes.
-func opensWhole(t *testing.T, cfg Config, want []byte) (*Node, func()) {
+func convert(t *testing.T, cfg Config) {
 	t.Helper()
 	if err := cfg.ready(); err != nil {
 		t.Fatal(err)
@@ -102,6 +101,12 @@ func opensWhole(t *testing.T, cfg Config, want []byte) (*Node, func()) {
 	if _, err := (migrations.Node{Dir: cfg.dir()}).Convert(); err != nil {
 		t.Fatal(err)
 	}
+}
+
+// opensWhole converts and starts a node, compares its tree with a list, and waits until its volumes have correct indexes.
+func opensWhole(t *testing.T, cfg Config, want []byte) (*Node, func()) {
+	t.Helper()
+	convert(t, cfg)
 	n, stop := start(t, cfg)
 	testenv.Await(t, "there is a session", n.fs.tree.Ready)
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)

@@ -177,6 +177,7 @@ func TestReleasesConvertToStripes(t *testing.T) {
 			if err = cmp.Or(err, unpack(disk.Real, strings.TrimSuffix(list, ".txt")+".tar.gz", cfg.Dir)); err != nil {
 				t.Fatal(err)
 			}
+			convert(t, cfg)
 			n1, _ := start(t, cfg, skipSettling)
 			testenv.Await(t, "the node has its new address", func() bool { return n1.fs.tree.Ready() && n1.catalog.Known()[n1.id].Addr == cfg.Addr })
 			n2, _, _ := join(t, ctx, n1, state.RoleStore)

@@ -79,8 +79,9 @@ func (gt *Gate) Permit(p pki.Peer, what string) error {
 		gt.unknown.meet(p)
 		return errs.E(errs.Unavailable, "", "", "%v is not known to this node yet", p.Node)
 	}
-	if p.Role == pki.RoleClient && what != MethodRenew { // an old client keeps its certificate, to return after its upgrade
-		if err := gt.checkClientRelease(p.Node); err != nil {
+	if p.Role == pki.RoleClient {
+		// An old client keeps its certificate, and needs the members to send the commands that show its user the refusal.
+		if err := gt.checkClientRelease(p.Node); err != nil && what != MethodRenew && what != members.MethodMembers {
 			return err
 		}
 	}

@@ -182,9 +182,6 @@ func (au *Authority) checkRelease(q *JoinRequest, role state.Role) (clusterversi
 	if err := au.cfg.Catalog.Refresh(); err != nil {
 		return 0, err
 	}
-	if au.cfg.Catalog.Version() < clusterversion.Oldest {
-		return 0, errs.E(errs.Unavailable, "", "", "the cluster admits no node until its conversion has finished").WithRemedy("unum status on a server node")
-	}
 	target, needed := au.cfg.Catalog.TargetVersion(), clusterversion.Oldest
 	if role == state.RoleStore || role == state.RoleWitness {
 		needed = target

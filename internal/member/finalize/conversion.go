@@ -56,10 +56,11 @@ func (f *Finalizer) checkOthersConverted(ctx context.Context) error {
 	return nil
 }
 
-// CheckSupported returns an error, of class Unavailable, while the cluster's version is too old for this release.
+// CheckSupported returns an error, of class NotSupported, while the cluster's version is too old for this release. A
+// command would take class Unavailable for a restart of the daemon, and wait without saying why.
 func (f *Finalizer) CheckSupported() error {
 	if text, remedy := f.describeUnsupported(); text != "" {
-		return errs.E(errs.Unavailable, "", "", "%s", text).WithRemedy("%s", remedy)
+		return errs.E(errs.NotSupported, "", "", "%s", text).WithRemedy("%s", remedy)
 	}
 	return nil
 }
