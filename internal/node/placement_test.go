@@ -356,7 +356,7 @@ func TestOlderVolumeShedsItsLearners(t *testing.T) {
 		nodes = append(nodes, n)
 	}
 	for _, n := range nodes {
-		holds(t, n, 0, 1)
+		holds(t, n, 0, 0)
 	}
 	if x, _ := n1.catalog.Volume(0); x.Placement.Epoch != 0 || !x.Placement.Everywhere() {
 		t.Fatalf("the volume is placed under the older rules: %+v", x.Placement)
