@@ -34,7 +34,9 @@ type conversion struct {
 }
 
 func newConversion(old *harness.Cluster) conversion {
-	return conversion{old, harness.BuiltBinary(old.T)}
+	c := conversion{old, harness.BuiltBinary(old.T)}
+	old.T.Cleanup(func() { old.Bin = c.now }) // an old lab cannot remove the mount point, which this version has protected
+	return c
 }
 
 func (c conversion) expand(script string) string {
@@ -143,7 +145,7 @@ func TestConvertRelease04(t *testing.T) {
 	c.Lab("heal")
 	c.await("n1", "NOW status | grep 'n4 is refused, because it runs a release before 0.5'")
 	c.await("n1", "NOW upgrade | grep 'n4.*refuses this client'")
-	c.await(laptop, "UNUM volume list 2>&1 | grep 'the cluster needs release 0.5'")
+	c.await(laptop, harness.AsUID(harness.AnaUID, "UNUM volume list 2>&1")+" | grep 'the cluster needs release 0.5'")
 	c.Prints(laptop, "cat /unum/work/g", "unsent")
 	c.run(laptop, "UNUM down && NOW"+startByHand)
 	c.await("n1", "grep unsent /unum/work/g")
@@ -159,7 +161,8 @@ func TestConvertUnfinalizedRelease(t *testing.T) {
 	for _, n := range harness.ThreeNodes {
 		restartWith(lab, n, latest)
 	}
-	c := newConversion(&harness.Cluster{T: t, Bin: latest, Name: lab.Name})
+	lab.Bin = latest
+	c := newConversion(lab)
 	c.run("n1", "echo kept > /unum/f; sync /unum/f; NOW upgrade | grep 'next: .*finalize.*convert'")
 
 	c.run("n3", "UNUM down --keep")
