@@ -92,12 +92,10 @@ test-guests: build
 # The stores' slower tests take many minutes under it, because it turns on Pebble's assertions.
 # -cpu 1: the detector crashes when two threads fire timers of one synctest bubble (golang/go#78156).
 # The segment store's stress tests need two threads, because their goroutines never block.
-# The proxy runs alone, because its hand-over has two seconds of real time (docs/known-issues.md).
-RACE = $(addprefix ./internal/,cluster/rpc cluster/gossip cluster/multiraft fs/server)
+RACE = $(addprefix ./internal/,cluster/rpc cluster/gossip cluster/multiraft fs/server service/proxy)
 test-race: export RAPID_SEED ?= 1
 test-race:
 	CGO_ENABLED=1 $(GO) test -race -cpu 1 -short -count=1 -timeout 30m -p 3 $(RACE)
-	CGO_ENABLED=1 $(GO) test -race -cpu 1 -short -count=1 -timeout 30m ./internal/service/proxy
 	CGO_ENABLED=1 UNUM_TIER=quick $(GO) test -race -cpu 1 -short -count=1 -timeout 30m ./internal/store/block
 	CGO_ENABLED=1 UNUM_TIER=quick $(GO) test -race -short -count=1 -timeout 30m ./internal/store/segment
 

@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -200,6 +201,51 @@ func (r *rig) echoes(c net.Conn, what string) {
 	r.Helper()
 	if io.WriteString(c, "x"); r.letter(c) != "x" {
 		r.Errorf("%s: no echo", what)
+	}
+}
+
+// delaySuspension keeps a node from answering the suspension of its connections, as an overloaded machine would.
+func (r *rig) delaySuspension(id ids.Node) (proceed func()) {
+	var held []*resumable
+	for _, value := range r.nodes[id].resumables.Range {
+		held = append(held, value.(*resumable))
+	}
+	if len(held) == 0 {
+		r.Fatalf("%v has no connection to another node", id)
+	}
+	for _, c := range held {
+		c.switching.Lock()
+	}
+	return func() {
+		for _, c := range held {
+			c.switching.Unlock()
+		}
+	}
+}
+
+func TestRestartWaitsForASlowNode(t *testing.T) {
+	r := newRig(t)
+	r.healthy(1, greeter("a"))
+	c := r.dial(2)
+	r.letter(c)
+	time.AfterFunc(3*time.Second, r.delaySuspension(1))
+	r.restart(2)
+	r.echoes(c, "after the restart")
+}
+
+func TestRestartResetsConnectionsToANodeThatIsDown(t *testing.T) {
+	r := newRig(t)
+	var down atomic.Bool
+	r.adjust = append(r.adjust, func(p *Proxy) { p.cfg.Down = func(ids.Node) bool { return down.Load() } })
+	r.restart(2)
+	r.healthy(1, greeter("a"))
+	c := r.dial(2)
+	r.letter(c)
+	defer r.delaySuspension(1)()
+	down.Store(true)
+	began := time.Now()
+	if lost := r.nodes[2].HandOver(); lost != 1 || time.Since(began) >= suspendLimit {
+		t.Errorf("the hand-over has lost %d connections after %v", lost, time.Since(began))
 	}
 }
 

@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"cmp"
+	"context"
 	"crypto/rand"
 	"errors"
 	"io"
@@ -11,13 +12,18 @@ import (
 	"sync"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/notify"
 )
 
 const (
-	// suspendLimit bounds the exchange of a tunnel's last bytes. A connection whose other node takes longer is reset.
-	suspendLimit = 2 * time.Second
+	// suspendLimit bounds the exchange of a tunnel's last bytes with a node that is slow, but not down. The other half of
+	// restarts.Grace is left for the start of the next daemon.
+	suspendLimit = 15 * time.Second
+	// downCheckEvery is how often that exchange asks whether the other node is down. A node that has just returned can
+	// still count as down, so the first check must leave it time to answer.
+	downCheckEvery = 2 * time.Second
 	// maxBacklog bounds the bytes that a node holds for all suspended connections whose receivers are slow. The kernel
 	// held the same bytes before. A connection that would exceed it is reset.
 	maxBacklog = 512 << 20
@@ -207,11 +213,12 @@ func (r *resumable) suspend() bool {
 	if t == nil || closed {
 		return !closed
 	}
-	stuck := time.AfterFunc(suspendLimit, func() { r.Close() })
+	exchange, exchanged := context.WithTimeout(context.Background(), suspendLimit)
+	go r.closeIfStuck(exchange, r.key.node)
 	sent := make(chan error, 1)
 	go func() { sent <- r.endSending() }() // a send that is under way waits until the other node reads
 	err := errors.Join(r.endReceiving(), <-sent)
-	stuck.Stop()
+	exchanged()
 	r.update(func() {
 		r.tunnel, r.closed = nil, r.closed || err != nil
 		closed = r.closed
@@ -221,6 +228,15 @@ func (r *resumable) suspend() bool {
 		go r.proxy.awaitResumption(r)
 	}
 	return !closed
+}
+
+// closeIfStuck resets the connection if peer is down or the exchange of markers expires. It returns when that is cancelled.
+func (r *resumable) closeIfStuck(exchange context.Context, peer ids.Node) {
+	for clock.Sleep(exchange, downCheckEvery) && !r.proxy.cfg.Down(peer) {
+	}
+	if !errors.Is(exchange.Err(), context.Canceled) {
+		r.Close()
+	}
 }
 
 // endSending sends the marker, unless an end of file has closed this direction.
