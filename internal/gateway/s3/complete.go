@@ -93,6 +93,9 @@ func (c *call) assemble(ctx context.Context, request completeRequest, etag strin
 	if err != nil {
 		return r, err
 	}
+	if err := c.checkUploadOntoItself(ctx, parts, u.Headers); err != nil {
+		return r, err
+	}
 	claimed, err := checksumIn(c.header)
 	if err != nil {
 		return r, err

@@ -72,8 +72,11 @@ func (c *call) copyObject(ctx context.Context) error {
 	}
 	defer s.close()
 	headers, replace := s.Headers, c.header.Get("X-Amz-Metadata-Directive") == "REPLACE"
-	if err := c.checkCopyOntoItself(ctx, s, replace || algorithm != "" && algorithm != s.Checksum.Algorithm); err != nil {
+	if own, err := c.copiesOntoItself(ctx, s); err != nil {
 		return err
+	} else if own && !replace && (algorithm == "" || algorithm == s.Checksum.Algorithm) {
+		return refuse(http.StatusBadRequest, "InvalidRequest",
+			"The source and the destination are the same object. To change its metadata or date, send x-amz-metadata-directive: REPLACE.")
 	}
 	if replace {
 		if headers, err = c.headersToKeep(); err != nil {
@@ -96,26 +99,50 @@ func (c *call) copyObject(ctx context.Context) error {
 	return c.reply("CopyObjectResult", result)
 }
 
-// checkCopyOntoItself refuses a copy onto the source's own name, unless it changes the object and names it in one
-// bucket. A client moves an object by copying it and deleting the source, which would then delete the only copy.
-func (c *call) checkCopyOntoItself(ctx context.Context, s source, changes bool) error {
+// copiesOntoItself reports whether the request's key is the source's own name. A client moves an object by copying it and
+// deleting the source, so such a copy must change the object. Between two buckets it is refused whatever it changes.
+func (c *call) copiesOntoItself(ctx context.Context, s source) (bool, error) {
 	target, t, err := c.bucket.find(ctx, c.key)
 	switch {
 	case errors.Is(err, errNoSuchKey):
-		return nil
+		return false, nil
 	case err != nil:
-		return err
+		return false, err
 	case target.ID != s.file.ID:
-		return nil
+		return false, nil
 	case !target.IsDir() && (t.last().ID != s.trail.last().ID || c.key.name() != s.key.name()): // another hard link
-		return nil
+		return false, nil
 	case s.bucket != c.bucket.Name:
-		return refuse(http.StatusBadRequest, "InvalidRequest", "The source and the destination are the same file, which both buckets show.")
-	case !changes:
-		return refuse(http.StatusBadRequest, "InvalidRequest",
-			"The source and the destination are the same object. To change its metadata or date, send x-amz-metadata-directive: REPLACE.")
+		return false, refuse(http.StatusBadRequest, "InvalidRequest", "The source and the destination are the same file, which both buckets show.")
 	}
-	return nil
+	return true, nil
+}
+
+// checkUploadOntoItself refuses a multipart upload that has only copied its own object, and adds no metadata to it.
+func (c *call) checkUploadOntoItself(ctx context.Context, parts []object, headers map[string]string) error {
+	var size uint64
+	for _, part := range parts {
+		if size += part.Size; part.OwnEnd != size || size == 0 {
+			return nil
+		}
+	}
+	s, err := c.bucket.open(ctx, c.key)
+	if errors.Is(err, errNoSuchKey) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	s.close()
+	if s.Size != size {
+		return nil
+	}
+	shown := c.objectHeader(s.object) // clients send back what HEAD has shown them, which includes a default type
+	for name, value := range headers {
+		if value != s.Headers[name] && value != shown.Get(name) {
+			return nil
+		}
+	}
+	return refuse(http.StatusBadRequest, "InvalidRequest", "The upload copies the object onto itself, and sets no new metadata.")
 }
 
 // replaceHeaders copies an object onto itself, which is how clients change its metadata or renew its date.

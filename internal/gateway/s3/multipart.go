@@ -82,8 +82,14 @@ func (c *call) openUpload(ctx context.Context) (s staging, u upload, err error) 
 	return s, u, err
 }
 
+// partOrigin has the fields of a record that describe the source of a copied part.
+type partOrigin struct {
+	withheld uint32
+	ownEnd   uint64
+}
+
 // storePart stores the part that fill writes. A failed attempt leaves an earlier part of that number.
-func (c *call) storePart(ctx context.Context, algorithm string, withheld uint32, fill func(*draft) error) (r record, err error) {
+func (c *call) storePart(ctx context.Context, algorithm string, origin partOrigin, fill func(*draft) error) (r record, err error) {
 	number, err := c.partNumber()
 	if err != nil {
 		return r, err
@@ -109,7 +115,7 @@ func (c *call) storePart(ctx context.Context, algorithm string, withheld uint32,
 		return r, err
 	}
 	r = d.record(nil)
-	r.Withheld = withheld
+	r.Withheld, r.OwnEnd = origin.withheld, origin.ownEnd
 	if err := d.finish(ctx, r); err != nil {
 		return r, err
 	}
@@ -125,7 +131,7 @@ func (c *call) putPart(ctx context.Context) error {
 	if err := p.checkSize(); err != nil {
 		return err
 	}
-	return c.acknowledge(c.storePart(ctx, p.checksum.Algorithm, 0, func(d *draft) error { return d.receive(ctx, p) }))
+	return c.acknowledge(c.storePart(ctx, p.checksum.Algorithm, partOrigin{}, func(d *draft) error { return d.receive(ctx, p) }))
 }
 
 func (c *call) copyPart(ctx context.Context) error {
@@ -134,7 +140,8 @@ func (c *call) copyPart(ctx context.Context) error {
 		return err
 	}
 	defer s.close()
-	if err := c.checkCopyOntoItself(ctx, s, true); err != nil { // the upload's other parts may change the object
+	own, err := c.copiesOntoItself(ctx, s) // only the complete upload shows whether the object changes
+	if err != nil {
 		return err
 	}
 	part := s.whole()
@@ -147,9 +154,13 @@ func (c *call) copyPart(ctx context.Context) error {
 	if part.end-part.start > maxObject {
 		return errTooLarge
 	}
+	origin := partOrigin{withheld: s.withheld}
+	if own {
+		origin.ownEnd = uint64(part.end)
+	}
 	r, err := func() (record, error) {
 		defer c.keepAlive(heartbeat)()
-		return c.storePart(ctx, "", s.withheld, func(d *draft) error {
+		return c.storePart(ctx, "", origin, func(d *draft) error {
 			_, err := httpfs.Copy(ctx, d, s.reader(ctx, part))
 			return err
 		})

@@ -37,6 +37,35 @@ func completion(parts ...string) string {
 	return "<CompleteMultipartUpload>" + strings.Join(parts, "") + "</CompleteMultipartUpload>"
 }
 
+// Clients move a large object by copying its parts, and then delete the source.
+func TestMultipartMoveOntoItselfIsRefused(t *testing.T) {
+	const content, refused = "0123456789", "InvalidRequest"
+	f := setUp(t)
+	for _, c := range []struct {
+		outcome string
+		ranges  [][2]int
+		headers []string
+	}{
+		{refused, [][2]int{{0, 10}}, nil},
+		{refused, [][2]int{{0, 4}, {4, 10}}, []string{"X-Amz-Meta-A: 1", "Content-Type: application/octet-stream"}},
+		{"200", [][2]int{{0, 4}, {4, 10}}, []string{"X-Amz-Meta-A: 2"}},
+		{"200", [][2]int{{0, 10}}, []string{"Content-Type: text/plain"}},
+		{"200", [][2]int{{0, 4}}, nil},
+		{"200", [][2]int{{4, 10}, {0, 4}}, nil},
+		{"200", [][2]int{{0, 10}, {0, 1}}, nil},
+	} {
+		f.put("k", content, "X-Amz-Meta-A: 1")
+		upload, want := f.begin("k", c.headers...), ""
+		var parts []string
+		for i, r := range c.ranges {
+			f.want("200", fmt.Sprint("PUT ", upload, "&partNumber=", i+1), "", "X-Amz-Copy-Source: b/k", fmt.Sprintf("X-Amz-Copy-Source-Range: bytes=%d-%d", r[0], r[1]-1))
+			parts, want = append(parts, partXML(i+1, content[r[0]:r[1]])), want+content[r[0]:r[1]]
+		}
+		f.want(c.outcome, "POST "+upload, completion(parts...))
+		f.holds("k", want)
+	}
+}
+
 func TestMultipart(t *testing.T) {
 	f := setUp(t)
 	f.mkdir("home", 0o777)

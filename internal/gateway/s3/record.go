@@ -47,6 +47,7 @@ type record struct {
 	Upload   string            `json:"upload,omitempty"`   // the multipart upload that made the file
 	PartSize uint64            `json:"partSize,omitempty"` // see commonSize
 	Withheld uint32            `json:"withheld,omitempty"` // of a copied part; see bucket.withheld
+	OwnEnd   uint64            `json:"ownEnd,omitempty"`   // of a part copied from its upload's own key: where it ended there
 	Implied  string            `json:"implied,omitempty"`  // an implied directory's original mode and owner
 }
 
