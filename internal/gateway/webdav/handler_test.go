@@ -97,26 +97,24 @@ func TestSymbolicLinks(t *testing.T) {
 	r.ana.want(403, "COPY", "/s/d", "", "Destination: /s/in/copy")
 	r.ana.want(403, "COPY", "/s/in/f", "", "Destination: /s/d")
 	r.ana.want(403, "MOVE", "/s/d/f", "", "Destination: /s/in/f")
-	r.ana.want(403, "MOVE", "/s/file", "", "Destination: /s/d/f")
-	r.ana.want(403, "MOVE", "/s/in", "", "Destination: /s/d")
-	r.ana.want(204, "DELETE", "/s/in", "")
 	r.ana.has("/s/d/f", "text")
 }
 
-// A client that synchronizes a tree removes the entries of a link that it lacks, one by one.
+// A client that synchronizes a tree removes a link that it lacks, and the entries of that link one by one.
 func TestNothingIsRemovedThroughALink(t *testing.T) {
 	r := newRig(t)
 	r.ana.want(201, "MKCOL", "/s/run", "")
 	r.ana.want(201, "MKCOL", "/s/run/sub", "")
 	r.symlink("latest", "run")
 	r.symlink("here", ".")
+	r.symlink("result", "run/sub/f")
 	r.ana.want(201, "PUT", "/s/latest/sub/f", "text")
-	for _, path := range []string{"/s/latest/sub/f", "/s/latest/sub/", "/s/here/run", "/s/here/latest"} {
+	for _, path := range []string{"/s/latest/sub/f", "/s/latest/sub/", "/s/here/run", "/s/here/latest", "/s/latest", "/s/result"} {
 		r.ana.want(403, "DELETE", path, "")
 		r.ana.want(403, "MOVE", path, "", "Destination: /s/trash")
 	}
 	r.ana.want(404, "DELETE", "/s/latest/none", "")
-	r.ana.has("/s/run/sub/f", "text")
+	r.ana.has("/s/result", "text")
 	r.ana.want(204, "DELETE", "/s/run/sub/f", "")
 }
 

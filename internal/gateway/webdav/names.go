@@ -195,8 +195,6 @@ func (q *request) destination(from entry, locks lockTable) (to entry, err error)
 		return to, nil
 	case overwrite == "F":
 		return to, errExists
-	case from.file.IsSymlink() && !to.file.IsSymlink(): // the client sees a file, but the link may lead into the destination
-		return to, refuse(http.StatusForbidden, "a symbolic link cannot replace a file or a directory")
 	}
 	return to, q.removable(to, locks, 0)
 }

@@ -100,14 +100,16 @@ func (q *request) locate(p resourcePath) (e entry, err error) {
 	return e, err
 }
 
-// locateForRemoval is locate for an entry that DELETE or MOVE takes away. It refuses a path through a symbolic link:
-// a client sees the link as a directory of its own, and would empty the target in order to remove what it takes for a copy.
+// locateForRemoval is locate for an entry that DELETE or MOVE takes away. It refuses a symbolic link, and a path through one.
+// A client takes the link for a surplus copy of its target, and could not make it again.
 func (q *request) locateForRemoval(p resourcePath) (entry, error) {
 	e, err := q.locate(p)
 	if err == nil && e.file == nil || err != nil && statusOf(err) == http.StatusConflict {
 		return e, refuse(http.StatusNotFound, "no such file or directory")
 	} else if err != nil {
 		return e, err
+	} else if e.file.IsSymlink() {
+		return e, refuse(http.StatusForbidden, "it is a symbolic link, which WebDAV removes or moves only with its directory")
 	}
 	_, direct, err := q.view.Resolve(q.ctx, p.parent().String())
 	if err == nil && !slices.Equal(resourcePath(direct), p.parent()) {
