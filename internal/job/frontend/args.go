@@ -146,6 +146,9 @@ func (o *options) set(v jobopt.Value) error {
 	case "name":
 		a.Name = v.Text
 	case "on":
+		if a.On != "" && v.Text != "" && v.Text != a.On {
+			return fmt.Errorf("--on takes only one node, but got %q and %q", a.On, v.Text)
+		}
 		a.On = v.Text
 	case "not-on":
 		a.NotOn = append(a.NotOn, v.Items...)

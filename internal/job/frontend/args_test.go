@@ -67,7 +67,8 @@ func TestSpellings(t *testing.T) {
 			t.Errorf("%s: %+v, %v", flags, o, err)
 		}
 	}
-	for flags, want := range map[string]string{"--secret x": "use unum submit --wait", "-x": "unknown flag -x", "--=1": "unknown flag --", "--net 10.0.0.1": "want --net=IP", "--image=": "--image needs a value"} {
+	for flags, want := range map[string]string{"--secret x": "use unum submit --wait", "-x": "unknown flag -x", "--=1": "unknown flag --", "--net 10.0.0.1": "want --net=IP", "--image=": "--image needs a value",
+		"--on n1 --on n2": "takes only one node"} {
 		if _, _, err := parse(strings.Fields(flags + " true")); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %q", flags, err, want)
 		}
