@@ -110,11 +110,11 @@ func TestFaultsUnderLoad(t *testing.T) {
 				}
 			}
 		}
-		if out := c.Must("n1", "UNUM status || true"); !strings.Contains(out, "n4 (n3) answers at its address") {
+		if out := c.Must("n1", "UNUM status || true"); !strings.Contains(out, "n4 (n3) answers at its address") || !strings.Contains(out, "unum remove id:n3") {
 			t.Errorf("status does not say who is there: %s", out)
 		}
 		intact(t, "wiped", nodes...)
-		if r := c.Run("n1", "UNUM remove n3"); r.Code != 0 {
+		if r := c.Run("n1", "UNUM remove id:n3"); r.Code != 0 {
 			t.Errorf("removal of the old id: %v", r)
 		}
 		harness.Until(t, "the three are n1, n2, n4", 30*time.Second, func() bool {

@@ -150,7 +150,7 @@ func TestStripesWiped(t *testing.T) {
 					continue
 				}
 				if left++; slices.Contains(dead, m.Hostname) {
-					c.Sh(on, "UNUM remove "+m.ID) // refused until it is known to be dead
+					c.Sh(on, "UNUM remove id:"+m.ID) // refused until it is known to be dead
 				}
 			}
 			return left == 4

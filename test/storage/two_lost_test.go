@@ -81,7 +81,7 @@ func TestTwoOfFiveLost(t *testing.T) {
 		}
 		for _, m := range c.Members(on) {
 			if !m.Alive && m.State == "member" {
-				c.Must(on, "UNUM remove "+m.ID)
+				c.Must(on, "UNUM remove id:"+m.ID)
 			}
 		}
 		c.Lab("wipe", dead...)

@@ -16,13 +16,13 @@ func TestNameWithTwoMeanings(t *testing.T) {
 		list.Members = append(list.Members, state.Member{ID: ids.Node(i + 1), Hostname: host, State: state.Active})
 	}
 	c.Set(list)
-	for name, want := range map[string]ids.Node{"n1": 1, "n4": 4, "n5": 5, "n9": 6, "alpha": 4, "n2.example.org": 3,
+	for name, want := range map[string]ids.Node{"id:n1": 1, "n4": 4, "n5": 5, "n9": 6, "alpha": 4, "n2.example.org": 3,
 		"id:n2": 2, "id:n3": 3, "host:n2": 3, "host:n3": 2, "host:alpha": 4} {
 		if got, err := c.ByName(name); got != want || err != nil {
 			t.Errorf("%s: %v, %v; want %v", name, got, err, want)
 		}
 	}
-	for name, want := range map[string]errs.Class{"n2": errs.Invalid, "n3": errs.Invalid, "host:n1": errs.Invalid,
+	for name, want := range map[string]errs.Class{"n1": errs.Invalid, "n2": errs.Invalid, "n3": errs.Invalid, "host:n1": errs.Invalid,
 		"id:n9": errs.NotFound, "id:alpha": errs.NotFound, "host:n4": errs.NotFound, "host:": errs.NotFound} {
 		if got, err := c.ByName(name); !errs.Has(err, want) {
 			t.Errorf("%s: %v, %v; want class %v", name, got, err, want)

@@ -101,8 +101,8 @@ func (cat *Catalog) At(addr string) []ids.Node { return cat.indexed().at[addr] }
 // Hostname returns a member's host name.
 func (cat *Catalog) Hostname(p ids.Node) string { return cat.Known()[p].Hostname }
 
-// ByName finds a member by ID, host name or short host name. It refuses a name that is one member's ID and only another's
-// host name, with class Invalid. The prefixes ids.IDPrefix and ids.HostPrefix choose one meaning.
+// ByName finds a member by ID, host name or short host name. It refuses a name that is one member's ID and another's host
+// name, with class Invalid. The prefixes ids.IDPrefix and ids.HostPrefix choose one meaning.
 func (cat *Catalog) ByName(name string) (ids.Node, error) {
 	if name == "." || name == "local" {
 		return cat.cfg.Self, nil
@@ -122,12 +122,12 @@ func (cat *Catalog) ByName(name string) (ids.Node, error) {
 			short = append(short, m.ID)
 		}
 	}
-	hosts := slices.Concat(found, short)
+	hosts := slices.DeleteFunc(slices.Concat(found, short), func(n ids.Node) bool { return n == byID })
 	if found == nil {
 		found = short
 	}
 	switch {
-	case byID != 0 && (len(hosts) == 0 || slices.Contains(hosts, byID)):
+	case byID != 0 && len(hosts) == 0:
 		return byID, nil
 	case byID != 0:
 		return 0, errs.E(errs.Invalid, "find node", name, "that is both the ID of the machine %q and the host name of node %v", cat.Hostname(byID), hosts[0]).

@@ -100,7 +100,7 @@ func (g *Guard) ReportHealth(r health.Report) {
 		r.Add(health.ReplicasDiffer, "cluster", "the members have different histories; unum status on %s has the details", g.names(f.differing))
 	}
 	for _, id := range f.outdated {
-		remedy := "start or reconnect the original. Only if it is lost for good, follow unum status on the copy, and run sudo unum remove " + id.String()
+		remedy := "start or reconnect the original. Only if it is lost for good, follow unum status on the copy, and run sudo unum remove " + id.ExactName()
 		if outlasted || len(f.differing) > 0 { // the refused machine may be the one that the other nodes work with
 			remedy = "remove no node before you have chosen a history: see the condition replicas-differ"
 		}

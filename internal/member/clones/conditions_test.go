@@ -83,7 +83,7 @@ func TestConditions(t *testing.T) {
 		"a clone beside its original": {func(r *rig) { r.connected = true; r.greet(peer(2), outdated) }, []string{"copy-refused n2;10.0.0.9;switch that machine off"}, false},
 		"a clone of this node": {func(r *rig) { r.connected = true; r.Hear(peer(2), lineage.Status{CopyAt: "10.0.0.9"}) },
 			[]string{"copy-refused n1;10.0.0.9"}, false},
-		"an old copy alone": {func(r *rig) { r.greet(peer(2), outdated) }, []string{"copy-refused n2;frees no space;unum remove n2"}, true},
+		"an old copy alone": {func(r *rig) { r.greet(peer(2), outdated) }, []string{"copy-refused n2;frees no space;unum remove id:n2"}, true},
 		"its original returns": {func(r *rig) { r.greet(peer(2), outdated); r.greet(peer(2), started) },
 			[]string{"copy-refused n2;10.0.0.9"}, false},
 		"its original answers a probe": {func(r *rig) { r.greet(peer(2), outdated); r.FoundCopy(peer(2), "10.0.0.9", false) },

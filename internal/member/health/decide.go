@@ -400,12 +400,12 @@ func (d *decision) members() {
 			continue
 		}
 		if !d.alive(m.ID) && m.Displaced > m.ID {
-			d.say(MemberDead, m.ID.String(), fmt.Sprintf("unum remove %v, if its machine has become %v, or its disk will not come back; otherwise unum up -d there", m.ID, m.Displaced),
+			d.say(MemberDead, m.ID.String(), m.removeIfReplaced(m.Displaced),
 				"%s is gone: %s answers at its address", m.name(), d.member(m.Displaced).name())
 			continue
 		}
 		if !d.alive(m.ID) && m.Successor != 0 {
-			d.say(MemberDead, m.ID.String(), fmt.Sprintf("unum remove %v, if its machine has become %v, or its disk will not come back; otherwise unum up -d there", m.ID, m.Successor),
+			d.say(MemberDead, m.ID.String(), m.removeIfReplaced(m.Successor),
 				"%s is %s; %v later joined at its address", m.name(), m.silence(), d.member(m.Successor).name())
 			continue
 		}

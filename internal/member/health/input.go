@@ -51,6 +51,15 @@ func (m Member) name() string {
 	return fmt.Sprintf("%v (%s)", m.ID, m.Host)
 }
 
+// removeIfReplaced is the remedy for a dead member whose machine may have joined again as another node.
+func (m Member) removeIfReplaced(by ids.Node) string {
+	name := m.ID.String()
+	if label, _, _ := strings.Cut(m.Host, "."); strings.EqualFold(label, name) { // the new node has this host name too
+		name = m.ID.ExactName()
+	}
+	return fmt.Sprintf("unum remove %s, if its machine has become %v, or its disk will not come back; otherwise unum up -d there", name, by)
+}
+
 // silence says how a member is dead for this node, and since when.
 func (m Member) silence() string {
 	switch {
