@@ -60,7 +60,29 @@ func checkCommand() *cobra.Command {
 	return withNodeSettings(&cobra.Command{
 		Use: "check", Short: "Name this node's jobs that would keep this release's daemon from starting", Args: cobra.NoArgs,
 		Example: "  sudo unum upgrade check",
-	}, func(_ *cobra.Command, l config.Settings) error { return jobdir.RefuseOldShims(l.Dir) })
+	}, func(cmd *cobra.Command, l config.Settings) error {
+		if _, err := openNodeDirectory(cmd, l); err != nil {
+			return err
+		}
+		return jobdir.RefuseOldShims(l.Dir)
+	})
+}
+
+// openNodeDirectory unlocks the data directory if need be, and refuses one that holds no node.
+func openNodeDirectory(cmd *cobra.Command, l config.Settings) (datadir.Dir, error) {
+	dir := datadir.Dir{Path: l.Dir, FS: disk.Real, Log: logger(l, cmd.ErrOrStderr())}
+	if l.KeyCommand != "" && fscrypt.Locked(l.Dir) {
+		if err := diskkey.Command(l.KeyCommand).Unlock(cmd.Context(), l.Dir); err != nil {
+			return dir, err
+		}
+	}
+	switch isNode, err := dir.Has(datadir.FileNode); {
+	case isNode || err != nil:
+		return dir, err
+	case fscrypt.Locked(l.Dir):
+		return dir, errs.E(errs.Permission, cmd.Name(), l.Dir, "the directory is encrypted and locked").WithRemedy("run this as root, with --key-command")
+	}
+	return dir, errs.E(errs.NotFound, cmd.Name(), l.Dir, "there is no node here").WithRemedy("run this as root, and give the node's directory with --dir")
 }
 
 func convertCommand() *cobra.Command {
@@ -85,12 +107,10 @@ func convertNode(cmd *cobra.Command, l config.Settings) error {
 		return errs.E(errs.Busy, "convert", l.Dir, "%s is still mounted, and waits for the next daemon", l.Mount).
 			WithRemedy("start the previous release, and stop it with sudo unum down")
 	}
-	if l.KeyCommand != "" && fscrypt.Locked(l.Dir) {
-		if err := diskkey.Command(l.KeyCommand).Unlock(cmd.Context(), l.Dir); err != nil {
-			return err
-		}
+	dir, err := openNodeDirectory(cmd, l)
+	if err != nil {
+		return err
 	}
-	dir := datadir.Dir{Path: l.Dir, FS: disk.Real, Log: logger(l, cmd.ErrOrStderr())}
 	converted, err := convertDirectory(migrations.Node{Dir: dir, Disks: l.Disks.Add})
 	if err != nil {
 		return err
@@ -105,12 +125,6 @@ func convertNode(cmd *cobra.Command, l config.Settings) error {
 
 // convertDirectory holds the directory's lock, which a daemon with another socket would have.
 func convertDirectory(n migrations.Node) (converted bool, err error) {
-	switch isNode, err := n.Dir.Has(datadir.FileNode); {
-	case err != nil:
-		return false, err
-	case !isNode:
-		return false, errs.E(errs.NotFound, "convert", n.Dir.Path, "there is no node here").WithRemedy("give its directory with --dir")
-	}
 	lock, err := n.Dir.Lock()
 	if err != nil {
 		return false, err

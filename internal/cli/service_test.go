@@ -16,6 +16,12 @@ import (
 	"github.com/unum-os/unum/internal/sys/daemon"
 )
 
+func TestUpgradeCheckNeedsANode(t *testing.T) {
+	if got := refused(t, "upgrade check --config= --dir "+t.TempDir()); !strings.Contains(got, "there is no node here") {
+		t.Errorf("%q", got)
+	}
+}
+
 // A later up -d restarts the unit's node.
 func TestSavedSettings(t *testing.T) {
 	saved := &daemon.Saved{Dir: "/srv/unum", Argv: []string{"/usr/bin/unum", "up", "--config", "", "--dir", "/srv/unum", "--log-file", "/srv/log"}}

@@ -153,6 +153,8 @@ func TestNextStep(t *testing.T) {
 	want("sudo unum upgrade finalize")
 	s.Nodes[3].Member.Self = nil
 	want("start or wake n4")
+	s.Version = clusterversion.Oldest - 1
+	want("run sudo unum upgrade convert on n4,")
 	s.Version = clusterversion.Newest
 	want("")
 }

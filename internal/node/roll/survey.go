@@ -130,8 +130,10 @@ func (s *Survey) CheckInstalled() error {
 // NextStep says what the administrator should do; "" if nothing.
 func (s *Survey) NextStep() string {
 	var absent, blocked, stale, old, unknown []string
+	converted := false // this release runs in a cluster that is too old only on converted data
 	for _, n := range s.Nodes {
 		isOld := upgrade.ReleaseOf(n.Member.Version) < clusterversion.Newest
+		converted = converted || !isOld && !isClient(n.Member) && n.Member.Self != nil
 		switch name := name(n.Member); {
 		case isClient(n.Member):
 		case n.Member.Self == nil:
@@ -150,6 +152,8 @@ func (s *Survey) NextStep() string {
 	}
 	list := func(names []string) string { return strings.Join(names, ", ") }
 	switch {
+	case s.Version != 0 && s.Version < clusterversion.Oldest && converted && len(absent) > 0:
+		return "run sudo unum upgrade convert on " + list(absent) + ", and then sudo unum up -d"
 	case s.Version != 0 && s.Version < clusterversion.Oldest:
 		return clusterversion.RemedyTooOld
 	case len(absent) > 0 && (s.Version < clusterversion.Newest || len(blocked)+len(stale) > 0):

@@ -86,8 +86,8 @@ func (s Spec) await(ctx context.Context, from int64, ended <-chan error, process
 		if why == nil {
 			return process(), nil
 		}
-		// What a look says that was cut short is no news.
-		if ctx.Err() == nil {
+		// What a look says that was cut short is no news. A dial can notice the deadline before the context does.
+		if deadline, _ := ctx.Deadline(); ctx.Err() == nil && time.Now().Before(deadline) {
 			w.tell("waiting: " + errs.Line(why))
 		}
 		select {
