@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/textfile"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/slurmopt"
 	"github.com/unum-os/unum/internal/job/step"
@@ -281,7 +282,7 @@ func parseHostsOrFile(text string) ([]string, error) {
 		if err != nil {
 			return nil, err
 		}
-		text = string(data)
+		text = string(textfile.Decode(data))
 	}
 	return slurmopt.ParseHosts(text)
 }

@@ -197,6 +197,18 @@ func TestSrunRefuses(t *testing.T) {
 	}
 }
 
+func TestHostFileWithByteOrderMark(t *testing.T) {
+	for _, content := range []string{"\ufeffa\r\nb\r\n", "\xff\xfea\x00\r\x00\n\x00b\x00"} {
+		path := filepath.Join(t.TempDir(), "hosts")
+		if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if hosts, err := parseHostsOrFile(path); err != nil || !slices.Equal(hosts, []string{"a", "b"}) {
+			t.Errorf("%q: %q, %v", content, hosts, err)
+		}
+	}
+}
+
 func TestStepsWaitForSlots(t *testing.T) {
 	j := newTestJob(t)
 	const line, script = "srun -n1 -N1 --exclusive --gres=gpu:1", "echo $SLURMD_NODENAME $CUDA_VISIBLE_DEVICES; [ -e freed ] && echo late; read x"
