@@ -106,7 +106,7 @@ func (in *invocation) awaitStep(step app.Step, toEnd bool, failed []string) (ok 
 		case s.State == "running", s.State == "unhealthy": // a migration often has the image of a server, with its health check
 			return !toEnd
 		case s.AwaitsDependency:
-			return doomed && s.Healthy == 0 || in.awaitsUnhealthy(s, nil) // otherwise it is about to be rolled back
+			return doomed && s.Healthy == 0 || in.awaitedUnhealthy(s, nil) != "" // otherwise it is about to be rolled back
 		}
 		failures := s.Failure.GetCount() - change.Failures
 		excused := s.State == "updating" || s.State == "starting" && !doomed // the controller does not count exits while a dependency starts

@@ -1,6 +1,7 @@
 package servicecmd
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/unum-os/unum/internal/control/api"
@@ -16,15 +17,31 @@ func (in *invocation) reportUnhealthy(s *api.Service) {
 	printf(in.errOut, "unum: the service keeps running, and its ports stay open\n")
 }
 
-// awaitsUnhealthy reports whether a service waits, directly or through others, for the health of one that stays
-// unhealthy. Such a wait has no limit. path has the services that wait for s.
-func (in *invocation) awaitsUnhealthy(s *api.Service, path []string) bool {
+// awaitedUnhealthy returns the service that stays unhealthy and for whose health s waits, directly or through others, or "".
+// Such a wait has no limit. path has the services that wait for s.
+func (in *invocation) awaitedUnhealthy(s *api.Service, path []string) string {
 	if !s.AwaitsDependency || slices.Contains(path, s.Name) {
-		return false
+		return ""
 	}
-	return slices.ContainsFunc(s.Spec.GetDependsOn(), func(d *api.ServiceDependency) bool {
+	for _, d := range s.Spec.GetDependsOn() {
 		other, err := in.get(d.Service, false)
-		return err == nil && (other.State == "unhealthy" && other.Healthy == 0 && d.Condition == api.ServiceDependency_HEALTHY && !d.Optional ||
-			in.awaitsUnhealthy(other, append(path, s.Name)))
-	})
+		if err != nil {
+			continue
+		}
+		if other.State == "unhealthy" && other.Healthy == 0 && d.Condition == api.ServiceDependency_HEALTHY && !d.Optional {
+			return d.Service
+		}
+		if name := in.awaitedUnhealthy(other, append(path, s.Name)); name != "" {
+			return name
+		}
+	}
+	return ""
+}
+
+// whyNotRunning prefers a dependency's own state to s.Waiting, which the controller updates a moment later.
+func (in *invocation) whyNotRunning(s *api.Service) string {
+	if name := in.awaitedUnhealthy(s, nil); name != "" {
+		return "its dependency " + name + " is unhealthy"
+	}
+	return cmp.Or(s.Waiting, "it is being removed")
 }

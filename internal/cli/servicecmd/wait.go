@@ -54,7 +54,7 @@ func (in *invocation) conclude(s *api.Service, change *api.ServiceChange) error 
 	case s.Version != change.Version:
 		printf(in.errOut, "unum: another change has replaced version %d of service %s with version %d\n", change.Version, name, s.Version)
 	default:
-		printf(in.errOut, "unum: service %s does not run: %s\n", name, cmp.Or(s.Waiting, "it is being removed"))
+		printf(in.errOut, "unum: service %s does not run: %s\n", name, in.whyNotRunning(s))
 	}
 	return errFailed
 }
@@ -72,7 +72,7 @@ func atRest(s *api.Service) bool {
 func (in *invocation) settle(name string, version, failures uint64) (*api.Service, error) {
 	return in.watch(name, func(s *api.Service) bool {
 		retries := s.Spec.GetApp() != nil && s.State == "updating"
-		return atRest(s) || in.awaitsUnhealthy(s, nil) || s.Version != version || s.Failure.GetCount() != failures && !retries
+		return atRest(s) || in.awaitedUnhealthy(s, nil) != "" || s.Version != version || s.Failure.GetCount() != failures && !retries
 	})
 }
 
