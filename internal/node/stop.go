@@ -89,6 +89,7 @@ func (n *Node) HandOverConnections() {
 	if lost := n.provided.proxy.HandOver(); lost > 0 {
 		n.cfg.Log.Warn("some connections to services cannot be kept for the next daemon", "connections", lost)
 	}
+	n.restart.run(n) // renews a preparation that the wait for a slow node has outlasted
 	if err := n.sockets.PassOn(n.cfg.Socket, max(fusefs.KeepFor, n.catalog.Patience())); err != nil {
 		n.cfg.Log.Warn("the connections to services are reset", "err", err)
 	}

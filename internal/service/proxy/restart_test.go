@@ -224,6 +224,7 @@ func (r *rig) delaySuspension(id ids.Node) (proceed func()) {
 }
 
 func TestRestartWaitsForASlowNode(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Services)
 	r := newRig(t)
 	r.healthy(1, greeter("a"))
 	c := r.dial(2)

@@ -18,8 +18,8 @@ import (
 )
 
 const (
-	// suspendLimit bounds the exchange of a tunnel's last bytes with a node that is slow, but not down. The other half of
-	// restarts.Grace is left for the start of the next daemon.
+	// suspendLimit bounds the exchange of a tunnel's last bytes with a node that is slow, but not down. The restarting node's
+	// other connections wait meanwhile, and its announcement must not expire (restarts.Grace).
 	suspendLimit = 15 * time.Second
 	// downCheckEvery is how often that exchange asks whether the other node is down. A node that has just returned can
 	// still count as down, so the first check must leave it time to answer.

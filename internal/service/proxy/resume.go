@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/backoff"
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
 )
@@ -27,7 +28,7 @@ const (
 // requestSuspension asks the other nodes to suspend their connections to this one, until ctx ends. One request may not
 // suffice: it can fail, or overtake a tunnel that was just being opened.
 func (p *Proxy) requestSuspension(ctx context.Context) {
-	for ; ctx.Err() == nil; clock.Sleep(ctx, resumeEvery) {
+	for delay := backoff.New(resumeEvery, time.Second); ctx.Err() == nil; delay.Wait(ctx) {
 		asked := map[ids.Node]bool{}
 		for key := range p.resumables.Range {
 			if node := key.(resumeKey).node; !asked[node] {
