@@ -120,6 +120,9 @@ func (c *call) copiesOntoItself(ctx context.Context, s source) (bool, error) {
 
 // checkUploadOntoItself refuses a multipart upload that has only copied its own object, and adds no metadata to it.
 func (c *call) checkUploadOntoItself(ctx context.Context, parts []object, headers map[string]string) error {
+	if strings.HasPrefix(c.r.UserAgent(), "s3fs/") { // it repeats a chmod in this way, and the kernel passes it no rename onto itself
+		return nil
+	}
 	var size uint64
 	for _, part := range parts {
 		if size += part.Size; part.OwnEnd != size || size == 0 {

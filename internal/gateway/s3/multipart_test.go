@@ -50,6 +50,7 @@ func TestMultipartMoveOntoItselfIsRefused(t *testing.T) {
 		{refused, [][2]int{{0, 4}, {4, 10}}, []string{"X-Amz-Meta-A: 1", "Content-Type: application/octet-stream"}},
 		{"200", [][2]int{{0, 4}, {4, 10}}, []string{"X-Amz-Meta-A: 2"}},
 		{"200", [][2]int{{0, 10}}, []string{"Content-Type: text/plain"}},
+		{"200", [][2]int{{0, 10}}, []string{"User-Agent: s3fs/1.90"}},
 		{"200", [][2]int{{0, 4}}, nil},
 		{"200", [][2]int{{4, 10}, {0, 4}}, nil},
 		{"200", [][2]int{{0, 10}, {0, 1}}, nil},
@@ -61,7 +62,7 @@ func TestMultipartMoveOntoItselfIsRefused(t *testing.T) {
 			f.want("200", fmt.Sprint("PUT ", upload, "&partNumber=", i+1), "", "X-Amz-Copy-Source: b/k", fmt.Sprintf("X-Amz-Copy-Source-Range: bytes=%d-%d", r[0], r[1]-1))
 			parts, want = append(parts, partXML(i+1, content[r[0]:r[1]])), want+content[r[0]:r[1]]
 		}
-		f.want(c.outcome, "POST "+upload, completion(parts...))
+		f.want(c.outcome, "POST "+upload, completion(parts...), c.headers...)
 		f.holds("k", want)
 	}
 }

@@ -109,7 +109,7 @@ func (q *request) locateForRemoval(p resourcePath) (entry, error) {
 	} else if err != nil {
 		return e, err
 	} else if e.file.IsSymlink() {
-		return e, refuse(http.StatusForbidden, "it is a symbolic link, which WebDAV removes or moves only with its directory")
+		return e, refuse(http.StatusForbidden, "it is a symbolic link; remove or move it in /unum")
 	}
 	_, direct, err := q.view.Resolve(q.ctx, p.parent().String())
 	if err == nil && !slices.Equal(resourcePath(direct), p.parent()) {
