@@ -45,7 +45,7 @@ func TestBackupCommands(t *testing.T) {
 	c.OK(`mv /unum/home/ana /unum/home/anna; echo final >> /unum/home/anna/thesis; echo more >> /unum/home/src/link
 		create b; unum backup verify b --identity key; unum backup list b`, `wrote [\d.]+ KiB.*: ok\n.*: ok\n.*complete\n.*complete\n`)
 	refuses(c, "restore b", "in use")
-	refuses(c, "age-keygen -o wrong; restore b --identity wrong", "wrong key")
+	refuses(c, "age-keygen -o wrong; unum backup restore b --identity wrong", "wrong key")
 	refuses(c, "restore b --path /unum/home/anna/thesis", "already exists")
 	refuses(c, "restore b --path /unum/home/ana", "no such file")
 	c.OK("f=/unum/home/anna/thesis; rm $f; restore b --path $f; cat $f; stat -c %u $f; ls /unum/home/anna", "draft\nfinal\n4001\nthesis\n$")

@@ -25,6 +25,7 @@ import (
 	"github.com/unum-os/unum/internal/auth/pki"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/rpc"
+	"github.com/unum-os/unum/internal/member/datadir"
 	"github.com/unum-os/unum/test/harness"
 )
 
@@ -290,7 +291,17 @@ func stranger(t *testing.T, c *harness.Cluster) {
 	if code := d.stop(syscall.SIGTERM); code != 0 {
 		t.Fatalf("stopped by SIGTERM: code %d: %s", code, d.out)
 	}
-	c.Must("n3", fmt.Sprintf(`sed -i '/"sum"/d; s/"version": [0-9]*/"version": 2/; s/"addr"/"peers": {"n2": "%s:7400"}, "addr"/' %s/node.json`, first, s.dir()))
+	file := s.dir() + "/" + datadir.FileNode
+	info, err := datadir.DecodeInfo([]byte(c.Must("n3", "cat "+file)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	info.Peers = map[string]string{"n2": first + ":7400"}
+	edited, err := info.Encode()
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.Must("n3", fmt.Sprintf("cat > %s <<'END'\n%sEND", file, edited))
 	d = s.launch("up")
 	harness.Until(t, "it is refused", 30*time.Second, func() bool { return strings.Contains(d.out.String(), "no other node answers") || d.out.Ended() })
 	if !strings.Contains(d.out.String(), "refused this node") && !strings.Contains(d.out.String(), "verify certificate") {

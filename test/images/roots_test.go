@@ -3,6 +3,7 @@ package images
 import (
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -92,7 +93,10 @@ func TestBadRoots(t *testing.T) {
 		"has a root already":           {"--root", "n1=" + root, "--root", "n1=" + bare},
 		"overlaps the lab's directory": {"--root", "n1=" + root, "--dir", root + "/home/lab"},
 	} {
-		args := append([]string{"lab", "up", "--name", c.Name, "--nodes", "1", "--dir", dir}, flags...)
+		args := append([]string{"lab", "up", "--name", c.Name, "--nodes", "1"}, flags...)
+		if !slices.Contains(flags, "--dir") {
+			args = append(args, "--dir", dir)
+		}
 		if _, e, code := c.Unum(time.Minute, args...); code != 125 || !strings.Contains(e, want) {
 			t.Errorf("%q: code %d, %q; want %q", flags, code, e, want)
 		}

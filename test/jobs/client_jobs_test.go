@@ -121,8 +121,12 @@ func TestClientRoams(t *testing.T) {
 	c.Lab("heal")
 	await("it is back", runs)
 
+	oldAddress, _, _ := strings.Cut(links()[0], ":")
 	c.Lab("move", "n3")
 	await("it runs a job from its new address", runs)
+	await("it has given up the connections from its old address", func() bool { // or they would count as lost below
+		return !slices.ContainsFunc(links(), func(end string) bool { return strings.HasPrefix(end, oldAddress) })
+	})
 
 	c.Lab("delay", "n3", "50ms")
 	c.Lab("rate", "n3", "1mbit")

@@ -23,7 +23,7 @@ func upForSpread(t *testing.T, nodes int) spreadLab {
 	for n := 1; n <= nodes; n++ {
 		c.InstallCommands(fmt.Sprint("n", n))
 	}
-	c.Must("n1", "mkdir -m 1777 /unum/q /unum/term /tmp/home; touch /tmp/home/unum; mount --bind UNUM /tmp/home/unum") // a variable that names /run would keep all children
+	c.Must("n1", "mkdir -m 1777 /unum/q /unum/term /tmp/home; cp UNUM /tmp/home/unum") // a variable that names /run, or a mount below /tmp, would keep the children at home
 	ready := "unum run --not-on n1 echo ready"
 	if nodes == 3 {
 		ready = "unum run --on n2 unum run --not-on n2,n3 true && unum run --not-on n1,n2 true && unum run --not-on n1,n3 echo ready"
