@@ -129,7 +129,11 @@ func TestUnitFile(t *testing.T) {
 // of this test's own. What is written is in $W/up, in memory.
 const prologue = `set -euo pipefail
 mount -t tmpfs -o mode=755 none "$W"
-mkdir "$W/up" "$W/work" "$W/root"
+mkdir -p "$W/up/var/"{lib,log} "$W/work" "$W/root"
+# Whiteouts hide the machine's own directories. Labs create and delete them at any time, and an overlay
+# cannot list or remove a directory whose lower half has been deleted.
+hidden="/unum /var/lib/unum /var/log/unum"
+for d in $hidden; do mknod "$W/up$d" c 0 0; done
 mount -t overlay -o "lowerdir=/,upperdir=$W/up,workdir=$W/work" none "$W/root" || exit 77
 R=$W/root
 mount -t proc none "$R/proc"
@@ -146,7 +150,8 @@ at() { chroot "$R" "$@"; }
 # dpkg's own memory, its log, and caches that others make of what is installed
 # are no part of a package.
 changed() {
-  (cd "$W/up" && find . -mindepth 1 ! -type d -print -o -type d ! -exec test -d '/{}' \; -print) | sed 's/^\.//' |
+  { (cd "$W/up" && find . -mindepth 1 ! -type d -print -o -type d ! -exec test -d '/{}' \; -print) | sed 's/^\.//' | grep -vxF "${hidden// /$'\n'}" || true
+    for d in $hidden; do [ ! -e "$R$d" ] || echo "$d"; done; } |
     { grep -v -e '^/var/lib/dpkg/' -e '^/var/log/dpkg.log$' -e '^/var/cache/' -e '^/etc/ld.so.cache$' || true; } | sort
 }
 die() { echo "FAILED: $*"; exit 1; }
@@ -233,9 +238,8 @@ grep -q 'the data of this node is kept in /var/lib/unum' "$W/purged" || die "it 
 [ -e "$R/var/lib/unum/node.json" ] || die "the purge took the data"
 grep -qx 'PRUNEFS="nfs fuse.sshfs"' "$R/etc/updatedb.conf" || die "updatedb.conf is not as it was"
 rm "$W/up/etc/updatedb.conf"
-[ -d /var/lib/unum ] && rm -rf "$R"/var/lib/unum/* || rm -rf "$R/var/lib/unum"
-[ -d /unum ] || rmdir "$R/unum"
-[ ! -d /var/log/unum ] || rm "$W/up/var/log/unum" # this machine's own, which stays
+rm -r "$R/var/lib/unum"
+rmdir "$R/unum"
 changed > "$W/left"
 echo "installed: $(wc -l < "$W/installed") files"
 if [ -s "$W/left" ]; then cat "$W/left"; die "left behind"; fi
