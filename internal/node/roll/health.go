@@ -68,7 +68,7 @@ func absence(m *api.Member) error {
 		return errs.E(errs.Unavailable, "", "", "%s runs a release that cannot communicate with this node's", name(m)).
 			WithRemedy("upgrade the older of the two; sudo unum upgrade convert --help says how, if its data is too old")
 	case !m.Alive:
-		return errs.E(errs.Unavailable, "", "", "%s is down", name(m)).WithRemedy("start it; if it will not return, sudo unum remove %s", ids.Node(m.Id).ExactName())
+		return errs.E(errs.Unavailable, "", "", "%s is down", name(m)).WithRemedy("start it, or remove it with sudo unum remove if it will not return")
 	}
 	return errs.E(errs.Unavailable, "", "", "%s does not answer", name(m))
 }
