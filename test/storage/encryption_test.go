@@ -46,6 +46,7 @@ func TestEncryptedDisks(t *testing.T) {
 	const dir = "--dir /var/lib/unum/node "
 	c.FailsWith("n1", "UNUM status", "no daemon is running")
 	c.FailsWith("n1", "UNUM volume export --list "+dir, "unum disk unlock")
+	c.FailsWith("n1", "UNUM upgrade convert --config '' "+dir, "encrypted and locked")
 	c.FailsWith("n1", upWithDisks+dir, "key-command is empty")
 	c.FailsWith("n1", upWithDisks+dir+"--wait 1s --key-command '"+command+"'", "runs but is not healthy")
 	harness.AwaitOutput(c, "n1", "cat /run/unum.log", "No such file")

@@ -14,6 +14,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -241,6 +242,26 @@ func TestStart(t *testing.T) {
 	}
 	if _, err := Start(context.Background(), Spec{Argv: []string{"/none"}, Log: filepath.Join(t.TempDir(), "l")}); !errs.Has(err, errs.NotFound) {
 		t.Errorf("%v", err)
+	}
+}
+
+// A dial has a timer of its own for the context's deadline, which can fire first.
+func TestTimeoutKeepsTheLastReason(t *testing.T) {
+	for range 20 { // timers of one instant fire in random order
+		synctest.Test(t, func(t *testing.T) {
+			began := time.Now()
+			s := Spec{Wait: time.Second, Healthy: func(ctx context.Context) error {
+				if time.Now().Equal(began) {
+					return errors.New("no leader")
+				}
+				deadline, _ := ctx.Deadline()
+				time.Sleep(time.Until(deadline))
+				return os.ErrDeadlineExceeded
+			}}
+			if _, err := s.await(t.Context(), 0, nil, os.Getpid); !errs.Has(err, errs.Timeout) || !strings.Contains(err.Error(), "no leader") {
+				t.Fatal(err)
+			}
+		})
 	}
 }
 
