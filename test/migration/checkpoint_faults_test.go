@@ -70,13 +70,13 @@ func tenGoOn(c harness.MigrationLab) {
 	}
 	balances(c, "watched", c.Restore("--force --on n3 "+watched))
 	harness.Until(c.T, "it warns of the changes that somebody had seen", harness.MigrationLimit, warns)
-	stopped := begin(c, "stopped", "RUN --on n3 --checkpoint-every 1s sh -c 'trap exit TERM; touch ready; while :; do sleep 0.1; done'")
+	stopped := begin(c, "stopped", "UNUM run --detach --on n3 --checkpoint-every 1s sh -c 'trap exit TERM; touch ready; while :; do sleep 0.1; done'")
 	wentOn(c, stopped, "was made")
 	c.Must("n1", fmt.Sprintf("UNUM kill %s; UNUM wait %[1]s; UNUM checkpoint show %[1]s", stopped))
 	if gaps, _ := io.ReadAll(followed); len(gaps) > 0 || follower.Wait() != nil {
 		c.T.Errorf("who has followed its output: %s, %v", gaps, follower.ProcessState)
 	}
-	unsaved := begin(c, "unsaved", "RUN --on n3 --checkpoint-every 1s sh -c 'exec 3>/run/own; touch ready; until [ -e stop ]; do sleep 0.1; done'")
+	unsaved := begin(c, "unsaved", "UNUM run --detach --on n3 --checkpoint-every 1s sh -c 'exec 3>/run/own; touch ready; until [ -e stop ]; do sleep 0.1; done'")
 	harness.Until(c.T, "ps says that it gets none", harness.MigrationLimit, func() bool {
 		return strings.Contains(c.Must("n1", "UNUM ps 2>&1"), "job "+unsaved+" gets no checkpoint: it has /run/own open")
 	})
