@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/vfs"
@@ -135,6 +136,7 @@ func TestRecoverAtTheVolumeLimit(t *testing.T) {
 	if err != nil || !strings.Contains(fmt.Sprint(r.Warnings), "will free the blocks") || n1.recovery.Unfinished() {
 		t.Fatalf("%v, %v", r.GetWarnings(), err)
 	}
+	declareVersion(t, n1, clusterversion.Newest) // no files are served under the older rules
 	put(t, ctx, n1, 0, "after", "content")
 }
 
