@@ -65,6 +65,13 @@ func (x *mounted) Unlink(ctx context.Context, req vfs.Request, dir ids.Inode, na
 	return x.Client.Unlink(ctx, req, dir, name)
 }
 
+func (x *mounted) Rmdir(ctx context.Context, req vfs.Request, dir ids.Inode, name string) error {
+	if f := x.unnaming.Swap(nil); f != nil {
+		(*f)()
+	}
+	return x.Client.Rmdir(ctx, req, dir, name)
+}
+
 func (x *mounted) Rename(ctx context.Context, req vfs.Request, dir ids.Inode, name string, to ids.Inode, newName string, flags uint32) error {
 	if f := x.unnaming.Swap(nil); f != nil {
 		(*f)()

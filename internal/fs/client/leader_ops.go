@@ -23,6 +23,8 @@ type effects struct {
 	moved  func()                                      // records that the kernel carries cache timeouts over
 	judged *server.Judged                              // see session.Options
 	first  []meta.Op                                   // executed before the operation, in the same log entry
+
+	guarded *inode // if set, judged counts only while this directory exists; see guardPresumedDir
 }
 
 // atLeader has the leader execute one operation. Pending changes go before it or with it, which keeps this
@@ -35,6 +37,9 @@ func (ns *namespace) atLeader(ctx context.Context, req vfs.Request, op meta.Op, 
 	}
 	for ; ; once = (session.Sent{}) {
 		r, err := ns.tryAtLeader(ctx, req, op, m, once)
+		if errs.Has(err, errs.NameTooOld) && m.guarded != nil && ns.isDeleted(ctx, m.guarded) {
+			m.judged, m.guarded = nil, nil
+		}
 		if errs.Has(err, errs.NameTooOld) && m.judged != nil {
 			return r, errs.E(errs.Stale, "", "", "%w", err) // the kernel repeats its lookups and permission checks
 		}

@@ -10,11 +10,10 @@ import (
 // When a name is removed, the kernel decrements its cached link count, and it refuses to link a file whose count
 // is zero. Another node may have added links that the kernel does not know of.
 
-// recount runs between the removal of a name and the reply. If the file has other names, it tells the kernel
-// the previous link count.
-func (kc *kernelCache) recount(ctx context.Context, req vfs.Request, in *inode, left uint32) {
+// recount runs between the removal of a name and the reply. It tells the kernel one link more than the file has.
+func (kc *kernelCache) recount(ctx context.Context, req vfs.Request, in *inode) {
 	k := kc.mount.Load()
-	if in == nil || k == nil || left == 0 || req.InProcess {
+	if in == nil || k == nil || req.InProcess {
 		return
 	}
 	in.mu.Lock()
@@ -45,8 +44,8 @@ func (kc *kernelCache) recountLocal(ctx context.Context, req vfs.Request, op *me
 	in.mu.Lock()
 	left, unsure := in.attr.Nlink, in.kernel.linked
 	in.mu.Unlock()
-	if unsure {
-		kc.recount(ctx, req, in, left)
+	if unsure && left > 0 {
+		kc.recount(ctx, req, in)
 	}
 }
 
@@ -54,8 +53,8 @@ func (kc *kernelCache) recountLocal(ctx context.Context, req vfs.Request, op *me
 func (kc *kernelCache) recountRemote(ctx context.Context, req vfs.Request, op *meta.Op, r *meta.Result) {
 	for _, a := range r.Attrs {
 		moved := op.Kind == meta.OpRename && (a.Ino == r.Ino || op.Flags&meta.RenameExchange != 0)
-		if !moved {
-			kc.recount(ctx, req, kc.inodes.awake(a.Ino), a.Nlink)
+		if !moved && a.Nlink > 0 {
+			kc.recount(ctx, req, kc.inodes.awake(a.Ino))
 		}
 	}
 }

@@ -228,8 +228,8 @@ func (ns *namespace) createLocal(ctx context.Context, req vfs.Request, d *inode,
 	return child, func() { ns.inodes.unpin(child) }, a, done, err
 }
 
-// removeLocal removes a name locally, if possible.
-func (ns *namespace) removeLocal(ctx context.Context, req vfs.Request, op meta.Op, judged *server.Judged) (done bool, err error) {
+// removeLocal removes a name locally, if possible. A name that does not lead to the presumed inode is left to the leader.
+func (ns *namespace) removeLocal(ctx context.Context, req vfs.Request, op meta.Op, judged *server.Judged, presumed *inode) (done bool, err error) {
 	p := &place{dir: ns.inodes.get(op.Parent), name: op.Name}
 	return ns.tryLocal(ctx, req, &op, []*place{p}, nil, nil, func() (bool, error) {
 		switch dir := op.Kind == meta.OpRmdir; {
@@ -237,6 +237,8 @@ func (ns *namespace) removeLocal(ctx context.Context, req vfs.Request, op meta.O
 			return false, errs.Stale.Err()
 		case p.in == nil:
 			return false, errs.NotFound.Err()
+		case presumed != nil && presumed.ino != p.in.ino:
+			return true, nil
 		case dir && !p.in.isDir():
 			return false, errs.NotDir.Err()
 		case !dir && p.in.isDir():
@@ -255,8 +257,8 @@ func (ns *namespace) removeLocal(ctx context.Context, req vfs.Request, op meta.O
 	})
 }
 
-// renameLocal moves a name locally, if possible.
-func (ns *namespace) renameLocal(ctx context.Context, req vfs.Request, op meta.Op, judged *server.Judged) (done bool, err error) {
+// renameLocal moves a name locally, if possible. A new name that does not lead to the presumed inode is left to the leader.
+func (ns *namespace) renameLocal(ctx context.Context, req vfs.Request, op meta.Op, judged *server.Judged, presumed *inode) (done bool, err error) {
 	if op.Flags&^meta.RenameNoReplace != 0 {
 		return false, nil
 	}
@@ -268,6 +270,8 @@ func (ns *namespace) renameLocal(ctx context.Context, req vfs.Request, op meta.O
 			return false, errs.Stale.Err()
 		case in == nil:
 			return false, errs.NotFound.Err()
+		case presumed != nil && (old == nil || presumed.ino != old.ino):
+			return true, nil
 		case in == old || in.isDir() && from.dir != to.dir: // nothing to do; or it may lie below itself
 			return true, nil
 		case old != nil && op.Flags&meta.RenameNoReplace != 0:

@@ -325,13 +325,18 @@ func (ns *namespace) remove(ctx context.Context, req vfs.Request, op meta.Op) er
 	if op.Kind == meta.OpUnlink {
 		ns.names.prefetchRemovals(ctx, d, op.Name, in)
 	}
-	if done, err := ns.removeLocal(ctx, req, op, m.judged); done || err != nil {
+	presumed := ns.presumedAt(req, d, op.Name, in)
+	if done, err := ns.removeLocal(ctx, req, op, m.judged, presumed); done || err != nil {
 		return err
 	}
 	m.touch(in)
+	if presumed != nil {
+		m.guardPresumedDir(presumed, server.Judged{Ino: presumed.ino})
+	}
 	r, err := ns.atLeader(ctx, req, op, m)
 	if err == nil {
 		ns.kernel.recountRemote(ctx, req, &op, r)
+		ns.kernel.recountPresumed(ctx, req, presumed, &op, r)
 	}
 	return err
 }
@@ -392,8 +397,15 @@ func (c *Client) Rename(ctx context.Context, req vfs.Request, parent ids.Inode, 
 	if was, err := c.sess.DoneBefore(ctx, req); was || err != nil {
 		return err
 	}
-	if done, err := c.namespace.renameLocal(ctx, req, op, m.judged); done || err != nil {
+	var presumed *inode
+	if flags&meta.RenameExchange == 0 {
+		presumed = c.namespace.presumedAt(req, nd, newName, b)
+	}
+	if done, err := c.namespace.renameLocal(ctx, req, op, m.judged, presumed); done || err != nil {
 		return err
+	}
+	if source := c.namespace.presumedAt(req, d, name, a); presumed != nil && source != nil {
+		m.guardPresumedDir(presumed, server.Judged{Ino: source.ino, ToIno: presumed.ino})
 	}
 	m.touch(a)
 	if b != a {
@@ -408,6 +420,7 @@ func (c *Client) Rename(ctx context.Context, req vfs.Request, parent ids.Inode, 
 		in.mu.Unlock()
 		unpin()
 		c.kernel.recountRemote(ctx, req, &op, r)
+		c.kernel.recountPresumed(ctx, req, presumed, &op, r)
 	}
 	return err
 }
