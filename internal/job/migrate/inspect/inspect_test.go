@@ -129,6 +129,10 @@ func act(role string, words []string) error {
 			c := exec.Command("cat")
 			c.Stdin, c.SysProcAttr = os.Stdin, &syscall.SysProcAttr{Cloneflags: map[string]uintptr{"sandbox": unix.CLONE_NEWUTS, "orphan": unix.CLONE_PARENT}[verb]}
 			err = c.Start()
+		case "share-cwd": // with a child that runs this shell command
+			c := exec.Command("sh", "-c", strings.ReplaceAll(arg, "_", " "))
+			c.Stdin, c.SysProcAttr = os.Stdin, &syscall.SysProcAttr{Cloneflags: unix.CLONE_FS}
+			err = c.Start()
 		}
 		if err != nil {
 			return fmt.Errorf("%s: %w", w, err)

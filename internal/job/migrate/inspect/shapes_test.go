@@ -2,8 +2,13 @@ package inspect
 
 import (
 	"slices"
+	"strings"
 	"testing"
 
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/job/jobapi"
 )
 
@@ -32,4 +37,25 @@ func TestPtysWithinReach(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
+}
+
+// A running pair cannot be told from a vfork that waits for a processor, and a refusal would keep the queue from moving
+// any shell script for minutes.
+func TestSharingIsJudgedOnlyAtRest(t *testing.T) {
+	dir := machine(t)
+	refused := func(j Job, still bool) bool {
+		_, err := Take(j, still)
+		return errs.Has(err, errs.NotSupported) && strings.Contains(err.Error(), "working directory with its parent")
+	}
+	idle := start(t, dir, "share-cwd=read_line")
+	testenv.Await(t, "the refusal of a sleeping pair", func() bool { return refused(idle, false) })
+
+	busy := start(t, dir, "share-cwd=while_:;do_:;done")
+	testenv.Await(t, "the parent to sleep", func() bool { return !children(busy.Shim)[0].mayBeInVfork() })
+	if refused(busy, false) {
+		t.Error("a running child is refused")
+	}
+	program := children(busy.Shim)[0].pid
+	must(t, unix.Kill(children(program)[0].pid, unix.SIGSTOP), unix.Kill(program, unix.SIGSTOP))
+	testenv.Await(t, "the refusal of a stopped pair", func() bool { return refused(busy, true) })
 }

@@ -89,9 +89,7 @@ func (p *process) headless(still bool) error {
 // arrangement refuses a process that clone(2) or unshare(2) has made unlike one of fork and pthread_create.
 func (s *surveyor) arrangement(p *process, threads []*process) error {
 	parent := &process{pid: p.status.Number("PPid", 0)}
-	if lasts(s.still, func() bool {
-		return (share(p.pid, parent.pid, kcmpVM) || share(p.pid, parent.pid, kcmpFS)) && !p.exiting() && !parent.inVfork()
-	}) {
+	if p.sharesWith(parent) && !parent.mayBeInVfork() && !p.mayBeInVfork() && p.sharesWith(parent) && !p.exiting() {
 		return cannot("a process shares its memory or its working directory with its parent (%v)", p)
 	}
 	if lasts(s.still, func() bool { return procinfo.StatOf(p.pid).ExitSignal != int(unix.SIGCHLD) && !p.exiting() }) {
@@ -109,9 +107,20 @@ func (s *surveyor) arrangement(p *process, threads []*process) error {
 	return nil
 }
 
-// inVfork reports whether a process may be waiting for the exec of a child that uses its memory.
-func (p *process) inVfork() bool {
-	return slices.ContainsFunc(p.threads(), func(t *process) bool { return procinfo.StatOf(t.pid).State == 'D' })
+// sharesWith reports whether a process uses the memory or the working directory of another.
+func (p *process) sharesWith(other *process) bool {
+	return share(p.pid, other.pid, kcmpVM) || share(p.pid, other.pid, kcmpFS)
+}
+
+// mayBeInVfork reports whether a process may be the parent or the child of an unfinished vfork, which shares memory
+// only until the child's exec. Either side can wait for a processor for any time, before the parent blocks and after
+// the child has woken it. Only if the parent and then the child are seen asleep or stopped has the vfork ended. A busy
+// pair is therefore refused only in the survey of the frozen job.
+func (p *process) mayBeInVfork() bool {
+	return slices.ContainsFunc(p.threads(), func(t *process) bool {
+		state := procinfo.StatOf(t.pid).State
+		return state == 'D' || state == 'R'
+	})
 }
 
 // unshared names what a thread does not share with its process or with the job; "" if nothing.
