@@ -109,22 +109,24 @@ type held struct {
 	msg  []byte
 }
 
-// release delivers what was held back, one of each node in turn.
+// release delivers what was held back, and returns when no more messages follow.
 func (n *network) release() {
-	n.mu.Lock()
-	all := n.hold
-	n.hold = nil
-	n.mu.Unlock()
-	for more := true; more; {
-		more = false
+	for { // answers are held too, because they must not overtake their senders' earlier messages
+		n.mu.Lock()
+		all := n.hold
+		if n.hold = nil; len(all) > 0 {
+			n.hold = map[ids.Node][]held{}
+		}
+		n.mu.Unlock()
+		if len(all) == 0 {
+			return
+		}
 		for to, list := range all {
-			if len(list) == 0 {
-				continue
+			for _, m := range list {
+				if h := n.peer(m.from, to, false); h != nil {
+					_ = h.Receive(m.from, m.msg)
+				}
 			}
-			if h := n.peer(list[0].from, to, false); h != nil {
-				_ = h.Receive(list[0].from, list[0].msg)
-			}
-			all[to], more = list[1:], true
 		}
 	}
 }

@@ -548,8 +548,13 @@ func TestNoSplitVote(t *testing.T) {
 	}
 	for _, nd := range nodes[1:] {
 		campaign(nd)
-		await(t, nd, "campaign", func(st Status) bool { return st.Role == Candidate })
 	}
+	// A node is a candidate before its requests leave, because those wait for its disk.
+	testenv.Await(t, "both requests for votes", func() bool {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		return len(n.hold[nodes[1].id]) > 0 && len(n.hold[nodes[2].id]) > 0
+	})
 	n.release()
 	if st := await(t, nodes[1], "lead", func(st Status) bool { return st.Role == Leader }); st.Term != term+1 {
 		t.Fatalf("it took %d elections", st.Term-term)
