@@ -89,7 +89,7 @@ func (t *Tree) Read(ctx context.Context, req vfs.Request, ino ids.Inode, fh, off
 	if err != nil || t.unmarked(ino, nil, wasRead) {
 		return n, err
 	}
-	return n, t.used(ctx, req, t.jobs.of(req.Pid), ino, wasRead)
+	return n, t.used(ctx, req, t.readingJob(req.Pid, ino, fh), ino, wasRead)
 }
 
 // Write changes content.

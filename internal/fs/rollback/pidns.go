@@ -111,6 +111,20 @@ func daemons(thread uint32) bool {
 // ended reports whether there is no such thread.
 func ended(thread uint32) bool { return thread == 0 || unix.Kill(int(thread), 0) == unix.ESRCH }
 
+// readingJob returns the job for which the kernel reads through a handle, or nil. Readahead can outlive its thread
+// and even its job, so the read of an ended thread counts for the job that has opened the handle.
+func (t *Tree) readingJob(thread uint32, ino ids.Inode, fh uint64) *job {
+	if j := t.jobs.of(thread); j != nil || !ended(thread) {
+		return j
+	}
+	for _, h := range t.client.Handles(ino) {
+		if h.Number == fh {
+			return t.jobs.opener(h)
+		}
+	}
+	return nil
+}
+
 // mappers returns the followed jobs that have a file open for writing: its pages come back without a caller.
 func (t *Tree) mappers(ino ids.Inode) (out []*job) {
 	jobs := *t.jobs.all.Load()

@@ -93,6 +93,7 @@ type hub struct {
 	handlers sync.Map                      // by node and method
 	xattrs   atomic.Int64                  // questions for extended attributes
 	held     atomic.Pointer[chan struct{}] // leases in the other volume are given when it is closed
+	waiting  atomic.Int64                  // requests that held has stopped
 	serving  sync.RWMutex
 	over     atomic.Bool
 }
@@ -109,6 +110,7 @@ func (p port) Call(ctx context.Context, to ids.Node, m string, req any, data []b
 		p.xattrs.Add(1)
 	}
 	if q, is := req.(server.AcquireRequest); is && q.Ino.Volume() == other && p.held.Load() != nil {
+		p.waiting.Add(1)
 		<-*p.held.Load()
 	}
 	f, there := p.handlers.Load(fmt.Sprint(to, m))

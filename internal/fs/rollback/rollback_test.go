@@ -166,6 +166,47 @@ func TestLogThatDoesNotAnswer(t *testing.T) {
 	w.until(func() bool { return strings.Contains(w.b.look(log).Doubt, "/unum/f could not be noted") })
 }
 
+// The kernel reads ahead in the background, so a read can be answered after its process has been killed.
+func TestReadOutlivesItsProcess(t *testing.T) {
+	for _, k := range []struct {
+		name              string
+		outside, unfollow bool
+		doubt             string
+	}{
+		{name: "tracked job"},
+		{name: "ended job", unfollow: true},
+		{name: "outside process", outside: true, unfollow: true, doubt: "/unum/v/f was read on node n2 by user 0"},
+	} {
+		t.Run(k.name, func(t *testing.T) {
+			w := newWorld(t)
+			w.a.mount()
+			ino, job := w.b.put("/v/f", strings.Repeat("old ", 1<<18)), w.a.process()
+			reader := job
+			if k.outside { // on another node, where the job's change does not notice the handle
+				job = w.b.process()
+			}
+			reader.do("map %s/v/f", w.a.dir)
+			log := job.follow("/")
+			w.ok(job.write(ino, 0, 0, []byte("new")))
+			w.ok(w.b.direct.WriteAt(w.ctx, ino, []byte("new"), 0)) // recalls the lease of the reader's node
+			held := make(chan struct{})
+			w.hub.held.Store(&held)
+			fmt.Fprintln(reader.in, "store 0 late")
+			w.until(func() bool { return w.hub.waiting.Load() > 0 })
+			reader.end()
+			if k.unfollow {
+				job.Unfollow(ids.Job(job.Pid))
+			}
+			w.a.process().follow("/") // empties the cache of threads
+			close(held)
+			w.until(func() bool { return len(w.a.client.Handles(ino)) == 0 })
+			doubt, err := w.b.doubtOf(w.ctx, log)
+			w.ok(err)
+			w.same(doubt, k.doubt)
+		})
+	}
+}
+
 func TestFollowedOutlivesTheDaemon(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

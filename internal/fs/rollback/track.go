@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/client"
 )
 
 // followed is what the next daemon is told of a job.
@@ -84,6 +85,36 @@ type tracker struct {
 	changing sync.Mutex             // serializes changes of all and file
 	all      atomic.Pointer[[]*job] // never changed in place
 	threads  threads
+
+	leftMu sync.Mutex
+	left   map[client.Handle]*job // what jobs still had open when Unfollow was called
+}
+
+// opener returns the job that has opened a handle, or nil. The job may have ended.
+func (t *tracker) opener(h client.Handle) *job {
+	for _, j := range *t.all.Load() {
+		if h.Opener == uint32(j.Shim) {
+			return j
+		}
+	}
+	t.leftMu.Lock()
+	defer t.leftMu.Unlock()
+	return t.left[h]
+}
+
+// recordLeft remembers which of the open handles belong to an ending job, and forgets those that have been closed.
+func (t *tracker) recordLeft(j *job, open []client.Handle) {
+	t.leftMu.Lock()
+	defer t.leftMu.Unlock()
+	left := map[client.Handle]*job{}
+	for _, h := range open {
+		if h.Opener == uint32(j.Shim) {
+			left[h] = j
+		} else if earlier := t.left[h]; earlier != nil {
+			left[h] = earlier
+		}
+	}
+	t.left = left
 }
 
 // find returns a job, nil if it is not followed.
@@ -127,9 +158,11 @@ func (t *Tree) Follow(id ids.Job, shim int, logs, writes []ids.Inode) error {
 func (t *Tree) Unfollow(id ids.Job) {
 	t.jobs.changing.Lock()
 	defer t.jobs.changing.Unlock()
-	if t.jobs.find(id) == nil {
+	j := t.jobs.find(id)
+	if j == nil {
 		return
 	}
+	t.jobs.recordLeft(j, t.client.Handles(0))
 	jobs := t.jobs.others(id)
 	t.jobs.replace(id, jobs)
 	if err := t.jobs.save(jobs); err != nil {
