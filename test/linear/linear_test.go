@@ -7,7 +7,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -56,49 +55,18 @@ func (r *recRecorder) fileHistory(lost map[string][][2]int64) *linHistory {
 	return &linHistory{ops: append(slices.Clone(r.linOps), slices.Collect(maps.Values(r.linBegan))...), nodes: r.nodes, lost: lost}
 }
 
-var linSession = regexp.MustCompile(`(?m)^time=(\S+) .*msg="session (opened|lost|lost in part)".*`)
-
-// linVolume is in the log lines of every volume but the root volume.
-var linVolume = regexp.MustCompile(` volume=(\d+)`)
-
-// losses returns, by node, from when to when it lost its sessions, as its daemons'
-// logs have it. A loss is noticed late by who stood still: it may have come as soon
-// as something was wrong with the node.
+// losses returns, by node, from when to when it lost its sessions.
 func (s *recStorm) losses() map[string][][2]int64 {
 	s.t.Helper()
 	lost := map[string][][2]int64{}
 	shift := time.Now().UnixNano() - harness.MonotonicNow()
 	for _, n := range s.nodes {
-		b, err := os.ReadFile("/var/lib/unum-lab/" + s.c.Name + "/logs/" + n + ".log")
+		log, err := os.ReadFile("/var/lib/unum-lab/" + s.c.Name + "/logs/" + n + ".log")
 		if err != nil {
 			s.t.Fatal(err)
 		}
-		opened, from := int64(0), int64(0)
-		for _, m := range linSession.FindAllSubmatch(b, -1) {
-			if v := linVolume.FindSubmatch(m[0]); v == nil && s.volume != 0 || v != nil && string(v[1]) != fmt.Sprint(s.volume) {
-				continue
-			}
-			at, err := time.Parse(time.RFC3339, string(m[1]))
-			if err != nil {
-				s.t.Fatal(err)
-			}
-			t := at.UnixNano() - shift
-			if string(m[2]) == "lost" {
-				from = t
-				continue
-			}
-			if opened != 0 { // it had one before
-				if from == 0 {
-					from = t // its daemon ended, or only jobs kept their changes
-				}
-				for _, f := range s.rec.struck[n] {
-					if f.from < from && f.to > opened {
-						from = f.from
-					}
-				}
-				lost[n] = append(lost[n], [2]int64{from, t})
-			}
-			opened, from = t, 0
+		if l := sessionLosses(s.t, log, s.volume, shift, s.rec.struck[n]); l != nil {
+			lost[n] = l
 		}
 	}
 	return lost
