@@ -281,6 +281,7 @@ func (s *recStorm) strike(f *recFault, leader string, term uint64) {
 		s.rec.struck[v] = append(s.rec.struck[v], recStruck{f.name, struck, mended})
 	}
 	fair()
+	s.awaitHeldUpOps(rest, mended)
 	if ok {
 		s.effective[f.name]++
 	}
