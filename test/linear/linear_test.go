@@ -143,16 +143,16 @@ func (s *recStorm) complainOfFiles(h *linHistory) {
 	}
 }
 
-// awaitHeldUpOps waits for the file operations that these nodes began before a fault was mended. Otherwise the next
+// awaitHeldUpOps waits for the file operations that these nodes began before a fault was repaired. Otherwise the next
 // fault could hold them up too, and stalls would charge both delays to the first. Waits for locks have no bound.
-func (s *recStorm) awaitHeldUpOps(nodes []string, mended int64) {
+func (s *recStorm) awaitHeldUpOps(nodes []string, repaired int64) {
 	s.t.Helper()
 	harness.Until(s.t, "the operations that the fault held up have ended", recMends, func() bool {
 		s.rec.mu.Lock()
 		defer s.rec.mu.Unlock()
 		for _, op := range s.rec.linBegan {
 			running := func(n string) bool { return op.Client/linClients == s.load[n].first/linClients }
-			if op.Kind != linLock && op.Call < mended && slices.ContainsFunc(nodes, running) {
+			if op.Kind != linLock && op.Call < repaired && slices.ContainsFunc(nodes, running) {
 				return false
 			}
 		}
