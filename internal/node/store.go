@@ -134,7 +134,7 @@ func (s *storeParts) openFileServers() {
 	}, s.log("fileserver"))
 	s.servers.FoldAfter = s.cfg.fold
 	s.servers.ConfirmWith(s.confirmLeadership)
-	s.servers.Patience, s.servers.Missed = s.catalog.Patience, s.replicas.Missed()
+	s.servers.Patience, s.servers.Missed, s.servers.Version = s.catalog.Patience, s.replicas.Missed(), s.catalog.Version
 	s.servers.ServeClients(server.Clients{Gate: s.visitors.Gate(), Storage: s.space.ForClients(), Secret: s.key})
 	if root := s.replicas.Root(); root != nil {
 		s.serveReplica(root)

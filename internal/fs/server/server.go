@@ -11,6 +11,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/fs/journal"
 	"github.com/unum-os/unum/internal/fs/meta"
 )
@@ -91,7 +92,9 @@ type Config struct {
 	DomainTerm time.Duration
 	// Patience returns the cluster's setting. Nil means 0.
 	Patience func() time.Duration
-	Log      *slog.Logger
+	// Version returns the cluster's version. Nil means the newest.
+	Version func() clusterversion.Version
+	Log     *slog.Logger
 }
 
 // Server serves the clients of one group whenever this node leads it.
