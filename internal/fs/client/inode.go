@@ -36,6 +36,8 @@ type inode struct {
 	revoked   clock.Instant    // when the latest revocation or invalidation began
 	contended clock.Instant    // until then the leader changes its names, because several nodes do
 
+	revocations int32 // in progress, or waiting for their turn
+
 	// Cached under the lease. Without one, attr is what was seen last.
 	attr       meta.Attr
 	target     string // of a symbolic link, if known

@@ -20,7 +20,7 @@ import (
 // passes the gate of a recall.
 
 // Tag returns a tag's value as of the inode's latest request or later, or nil if there is none. For an inode
-// without extended attributes it needs no RPC and no allocation.
+// without extended attributes it needs no RPC and no allocation. It waits only for the leader, never for a recall.
 func (t *Tree) Tag(ctx context.Context, ino ids.Inode, name string) ([]byte, error) {
 	if value, known := t.KnownTag(ino, name); known {
 		return value, nil
@@ -28,7 +28,7 @@ func (t *Tree) Tag(ctx context.Context, ino ids.Inode, name string) ([]byte, err
 	return on(t, ctx, ino, func(c *Client) ([]byte, error) {
 		ctx, cancel := t.root.sess.Bounded(ctx)
 		defer cancel()
-		_, values, err := c.leases.getXattrs(ctx, ino)
+		_, values, err := c.leases.loadXattrs(ctx, c.inodes.get(ino))
 		return values[name], err
 	})
 }
@@ -141,7 +141,8 @@ func (t *Tree) Standing(ino ids.Inode) Standing {
 	defer in.mu.Unlock()
 	s, sure := c.sess.Current()
 	st := Standing{Epoch: s.Epoch, Losses: s.Epoch + s.Losses, Sure: sure, Lost: in.hold.Purging()}
-	if in.hold.Revoking() && !in.hold.Storing() {
+	// The invalidation that follows an expiry holds up nobody once the session is back, unless a revocation queues behind it.
+	if in.hold.Revoking() && !in.hold.Storing() && (in.revocations > 0 || !sure) {
 		st.Wanted = clock.Now().Sub(in.revoked)
 	}
 	return st

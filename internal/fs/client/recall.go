@@ -28,16 +28,18 @@ func (in *inode) done() {
 // the released grant.
 func (lh *leaseHolder) revoke(ctx context.Context, req vfs.Request, in *inode) (server.Held, error) {
 	in.mu.Lock()
+	defer in.mu.Unlock()
+	if in.revocations++; in.revocations == 1 {
+		in.revoked = clock.Now()
+	}
+	defer func() { in.revocations-- }()
 	for in.hold.Revoking() {
 		if err := in.wait(ctx); err != nil {
-			in.mu.Unlock()
 			return server.Held{}, err
 		}
 	}
 	if in.hold.Mode() == server.None {
-		h := in.givenUp(in.hold.Through())
-		in.mu.Unlock()
-		return h, nil
+		return in.givenUp(in.hold.Through()), nil
 	}
 	epoch := in.hold.Epoch()
 	in.hold.Revoke()
@@ -54,7 +56,6 @@ func (lh *leaseHolder) revoke(ctx context.Context, req vfs.Request, in *inode) (
 	}
 	in.hold.End()
 	in.changed()
-	in.mu.Unlock()
 	return h, err
 }
 

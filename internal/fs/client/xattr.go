@@ -20,15 +20,23 @@ func (lh *leaseHolder) getXattrs(ctx context.Context, ino ids.Inode) ([]string, 
 	in := lh.inodes.get(ino)
 	var names []string
 	var values map[string][]byte
-	var seq uint64
-	var bare, caps bool
+	var bare bool
 	if _, err := lh.ensure(ctx, in, need{mode: server.Read, once: true, bare: &bare}, func() {
-		names, values, seq, caps = in.xattr.names, in.xattr.values, in.hold.Seq(), in.xattr.caps
+		names, values = in.xattr.names, in.xattr.values
 	}); err != nil || values != nil || bare {
 		return names, values, err
 	}
+	return lh.loadXattrs(ctx, in)
+}
+
+// loadXattrs returns the committed extended attributes, and caches them if the inode is leased. It waits for no lease.
+func (lh *leaseHolder) loadXattrs(ctx context.Context, in *inode) ([]string, map[string][]byte, error) {
+	in.mu.Lock()
+	// The grant's number cannot tell whether the lease has lasted: a new leader resets it.
+	held, generation, caps := in.hold.Has(server.Read), in.generation, in.xattr.caps
+	in.mu.Unlock()
 	r, _, err := session.Ask[server.XattrsReply](ctx, lh.sess, server.MethodXattrs, func(k server.Caller) any {
-		return server.XattrsRequest{Caller: k, Ino: ino}
+		return server.XattrsRequest{Caller: k, Ino: in.ino}
 	})
 	if err != nil {
 		return nil, nil, err
@@ -36,12 +44,12 @@ func (lh *leaseHolder) getXattrs(ctx context.Context, ino ids.Inode) ([]string, 
 	if len(r.Names) != len(r.Values) {
 		return nil, nil, errs.E(errs.Corrupt, "xattrs", "", "%d names, %d values", len(r.Names), len(r.Values))
 	}
-	values = make(map[string][]byte, len(r.Names))
+	values := make(map[string][]byte, len(r.Names))
 	for i, n := range r.Names {
 		values[n] = r.Values[i]
 	}
 	in.mu.Lock()
-	if seq != 0 && in.holds(lh.sess, server.Read) && in.hold.Seq() == seq && in.xattr.caps == caps && in.xattr.values == nil { // the lease held all the time, and nothing was changed
+	if held && in.holds(lh.sess, server.Read) && in.generation == generation && in.xattr.caps == caps && in.xattr.values == nil { // the lease held all the time, and nothing was changed
 		in.xattr.set(r.Names, values)
 	}
 	in.mu.Unlock()

@@ -13,6 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
@@ -183,5 +184,35 @@ func xattrsAgainstModel(t *testing.T, rnd *rand.Rand, kind uint32) {
 				t.Fatalf("step %d: changed at %d here, at %d there", step, here.Ctime, there.Ctime)
 			}
 		}
+	}
+}
+
+// A lease that has outlasted its leader has no number, and still covers the extended attributes.
+func TestXattrsAreCachedAfterTakeover(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	a, b := w.client(2), w.client(3)
+	ino, _ := w.file(b, "f")
+	w.ok(b.SetXattr(w.ctx, who, ino, "user.a", []byte("b"), 0))
+	w.open(a, ino)
+	w.newLeader()
+	in := a.inodes.get(ino)
+	w.until(func() bool {
+		in.mu.Lock()
+		defer in.mu.Unlock()
+		return in.hold.Seq() == 0
+	})
+	get := func() string {
+		value, err := a.GetXattr(w.ctx, who, ino, "user.a")
+		w.ok(err)
+		return string(value)
+	}
+	get()
+	asked := w.hub.calls(server.MethodXattrs)
+	if before := asked.Load(); get() != "b" || asked.Load() != before {
+		t.Error("the leader is asked again")
+	}
+	if w.ok(b.SetXattr(w.ctx, who, ino, "user.a", []byte("c"), 0)); get() != "c" {
+		t.Error("another node's change is missed")
 	}
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
@@ -28,17 +29,36 @@ var (
 // it. The wait ends early with errLost or errWanted. back marks the write-back of a mapped page, which must not wait
 // for a session that is in doubt.
 func (t *Tree) awaitLog(req vfs.Request, ino ids.Inode, back bool, f func(context.Context) error) error {
-	pressed := func() error {
-		switch s := t.client.Standing(ino); {
-		case s.Lost:
-			return errLost
-		case s.Wanted > pagesWait && (s.Sure || back):
-			return errWanted
-		}
-		return nil
+	wanted := func(s client.Standing) bool { return s.Wanted > pagesWait && (s.Sure || back) }
+	if s := t.client.Standing(ino); back && !s.Lost && wanted(s) { // there may be thousands more of them
+		return errWanted
 	}
-	if err := pressed(); err == errLost || err != nil && back { // there may be thousands more of them
+	return t.await(req, ino, wanted, f)
+}
+
+// awaitMark returns an inode's mark. Asking for it takes one request to the leader and concerns no log, so only errLost
+// ends the wait early.
+func (t *Tree) awaitMark(req vfs.Request, ino ids.Inode) ([]byte, error) {
+	mark, known := t.client.KnownTag(ino, markName)
+	if known {
+		return mark, nil
+	}
+	loaded := make(chan []byte, 1)
+	err := t.await(req, ino, func(client.Standing) bool { return false }, func(ctx context.Context) error {
+		mark, err := t.client.Tag(ctx, ino, markName)
+		loaded <- mark
 		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return <-loaded, nil
+}
+
+// await runs f apart from the request, until it returns, the inode's lease is lost, or wanted is true.
+func (t *Tree) await(req vfs.Request, ino ids.Inode, wanted func(client.Standing) bool, f func(context.Context) error) error {
+	if t.client.Standing(ino).Lost {
+		return errLost
 	}
 	req.Waits()
 	ctx, cancel := context.WithCancel(req.Connection())
@@ -52,8 +72,10 @@ func (t *Tree) awaitLog(req vfs.Request, ino ids.Inode, back bool, f func(contex
 		case err := <-done:
 			return err
 		case <-look.C:
-			if err := pressed(); err != nil {
-				return err
+			if s := t.client.Standing(ino); s.Lost {
+				return errLost
+			} else if wanted(s) {
+				return errWanted
 			}
 		}
 	}

@@ -151,8 +151,14 @@ func (t *Tree) used(ctx context.Context, req vfs.Request, j *job, ino ids.Inode,
 	if t.unmarked(ino, j, how) || daemons(req.Pid) {
 		return nil
 	}
+	mark, err := t.awaitMark(req, ino)
+	if errs.Has(err, errs.NotFound) {
+		return nil
+	} else if err != nil || !t.concerns(mark, ino, j, how) {
+		return err
+	}
 	return t.awaitLog(req, ino, false, func(ctx context.Context) error {
-		return t.tellMarked(ctx, ino, j, how, fmt.Sprintf("on node %v by user %d", t.cfg.Self, req.Uid))
+		return t.report(ctx, ino, mark, j, fmt.Sprintf("%s on node %v by user %d", how, t.cfg.Self, req.Uid))
 	})
 }
 
@@ -180,7 +186,12 @@ func (t *Tree) Irreversible(by vfs.Origin, where fmt.Stringer) error {
 // unmarked reports whether it is known that no log is to be told of what j, which may be nil, does to an inode.
 func (t *Tree) unmarked(ino ids.Inode, j *job, how use) bool {
 	mark, known := t.client.KnownTag(ino, markName)
-	return known && (harmless(mark, how) || len(t.untold(mark, ino, j)) == 0)
+	return known && !t.concerns(mark, ino, j, how)
+}
+
+// concerns reports whether a log of the mark is still to be told of that use.
+func (t *Tree) concerns(mark []byte, ino ids.Inode, j *job, how use) bool {
+	return !harmless(mark, how) && len(t.untold(mark, ino, j)) > 0
 }
 
 // tellMarked tells those logs that the inode was used so.

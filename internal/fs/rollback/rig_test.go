@@ -94,6 +94,7 @@ type hub struct {
 	xattrs   atomic.Int64                  // questions for extended attributes
 	held     atomic.Pointer[chan struct{}] // leases in the other volume are given when it is closed
 	waiting  atomic.Int64                  // requests that held has stopped
+	asking   atomic.Pointer[func()]        // runs before the next question for extended attributes
 	serving  sync.RWMutex
 	over     atomic.Bool
 }
@@ -108,6 +109,9 @@ func (p port) Handle(m string, f handler) { p.handlers.Store(fmt.Sprint(p.self, 
 func (p port) Call(ctx context.Context, to ids.Node, m string, req any, data []byte, resp any) ([]byte, error) {
 	if m == server.MethodXattrs {
 		p.xattrs.Add(1)
+		if f := p.asking.Swap(nil); f != nil {
+			(*f)()
+		}
 	}
 	if q, is := req.(server.AcquireRequest); is && q.Ino.Volume() == other && p.held.Load() != nil {
 		p.waiting.Add(1)

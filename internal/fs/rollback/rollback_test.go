@@ -166,6 +166,27 @@ func TestLogThatDoesNotAnswer(t *testing.T) {
 	w.until(func() bool { return strings.Contains(w.b.look(log).Doubt, "/unum/f could not be noted") })
 }
 
+// A write to a file that no checkpoint covers does not fail because the leader is slow to say so while others wait.
+func TestSlowLeaderFailsNoWrite(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	ino, stranger := w.b.put("/f", "old"), w.a.process()
+	o, err := w.a.client.Open(w.ctx, stranger.Request, ino, syscall.O_RDWR, false)
+	w.ok(err)
+	w.ok(w.b.direct.SetXattr(w.ctx, ino, "user.a", []byte("b"), false)) // so that no lease says that there are none
+	read, asked := make(chan string, 1), make(chan struct{})
+	w.hub.asking.Store(new(func() {
+		defer close(asked)
+		go func() { read <- w.b.content(ino) }()
+		w.until(func() bool { return w.a.client.Standing(ino).Wanted > pagesWait+4*pagesLook })
+	}))
+	_, err = w.a.Write(w.ctx, stranger.Request, ino, o.Handle, 0, []byte("new"), vfs.WriteInfo{})
+	<-asked
+	w.a.Replied(vfs.OpWrite, ino)
+	w.ok(err)
+	w.same(<-read, "new")
+}
+
 // The kernel reads ahead in the background, so a read can be answered after its process has been killed.
 func TestReadOutlivesItsProcess(t *testing.T) {
 	for _, k := range []struct {
