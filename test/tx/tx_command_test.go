@@ -167,7 +167,7 @@ func txPrograms(c *harness.Cluster) {
 	for _, name := range []string{"git", "rsync", "sqlite3", "make"} {
 		testenv.Program(c.T, name)
 	}
-	const archive = "tar c --sort=name --xattrs --acls --pax-option=delete=atime,delete=ctime,exthdr.name=h p | cksum"
+	const archive = "tar c --sort=name --mtime=@0 --xattrs --acls --pax-option=delete=atime,delete=ctime,exthdr.name=h p | cksum"
 	inside := c.Must("n1", inTx+`UNUM tx sh -e <<'END'
 		mkdir -p p/src; cd p/src; seq 500000 >f; sed -i s/1/one/ f; ln f hard; ln -s f soft; truncate -s 3M sparse; echo end >>sparse
 		setfacl -m u:1000:r f; setfacl -d -m u:1000:rw .

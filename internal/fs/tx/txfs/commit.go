@@ -53,8 +53,9 @@ func (v *View) Parts() (parts []tx.Part, err error) {
 			}
 		}
 		vol.draft, vol.edits = nil, nil // the commit needs the memory
-		parts = append(parts, tx.Part{Volume: id, Guards: vol.guards, Ops: vol.logged, Memory: memory})
+		parts = append(parts, tx.Part{Volume: id, Guards: vol.guards, Ops: vol.stamped, Memory: memory})
 	}
+	v.timeline = v.newTimeline()
 	return parts, v.Err()
 }
 

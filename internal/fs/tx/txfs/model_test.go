@@ -127,18 +127,28 @@ func equal(t *testing.T, what string, got, want []string) {
 }
 
 // survey returns actions that look at everything from p down, and the attributes that a commit must preserve.
-func (x *transaction) survey(p string) (looks []action, attrs []string) {
+func (x *transaction) survey(p string) (looks []action, attrs []func() string) {
 	_, a, err := x.walk(p)
 	check(x.t, err)
 	xattrs, err := x.view.ListXattr(x.t.Context(), root, a.Ino)
 	check(x.t, err)
-	looks, attrs = []action{{verb: "look", path: p}}, []string{fmt.Sprintln(p, a.Ino, a.Mode, a.Nlink, a.Size, a.Atime, a.Mtime, xattrs)}
+	looks = []action{{verb: "look", path: p}}
+	attrs = append(attrs, func() string { // with the times as a commit has moved them by then
+		return fmt.Sprintln(p, a.Ino, a.Mode, a.Nlink, a.Size, x.view.timeline.move(a.Atime), x.view.timeline.move(a.Mtime), xattrs)
+	})
 	names, _ := x.list(a.Ino)
 	for _, name := range names {
 		l, a := x.survey(path.Join(p, name))
 		looks, attrs = append(looks, l...), append(attrs, a...)
 	}
 	return looks, attrs
+}
+
+func texts(of []func() string) (all []string) {
+	for _, text := range of {
+		all = append(all, text())
+	}
+	return all
 }
 
 // TestModel runs random transactions that begin together. Those whose guards hold must have seen, and must leave,
@@ -169,7 +179,7 @@ func TestModel(t *testing.T) {
 				}
 				x = r.begin()
 				_, kept := x.survey("/")
-				equal(t, "committed attributes", kept, attrs)
+				equal(t, "committed attributes", texts(kept), texts(attrs))
 				equal(t, "committed content", trace(looks, x.do), want)
 
 				var rivals []*transaction
