@@ -18,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/base/table"
 	"github.com/unum-os/unum/internal/cli/cmdenv"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/fs/lostfound"
 	"github.com/unum-os/unum/internal/volume/lostfiles"
 )
 
@@ -35,8 +36,8 @@ another directory, compare them with the files in /unum, and then drop them.
 A node that restores a checkpoint also keeps the writes that it rolls back. The
 job normally repeats those writes, so you can drop them.
 
-The node also keeps, for up to a week, the files of aborted transactions, and the
-versions that its programs have replaced unseen in session volumes.
+The node also keeps the files of aborted transactions until you drop them, and for
+up to a week the versions that its programs have replaced unseen in session volumes.
 
 Root sees all lost changes. Other users see those of their own files and transactions.`,
 		Example: "  unum lost list\n  unum lost show 3\n  unum lost restore 3 --to /unum/home/ana/found\n  unum lost drop 3",
@@ -75,7 +76,7 @@ func lostList() *cobra.Command {
 				for _, x := range r.Rests {
 					list = append(list, restJSON{x.Id, x.Time.AsTime(), x.Owner, x.Files, x.Bytes, x.Why, x.Part, x.Held, time.Time{}})
 					why := printable.String(x.Why)
-					if x.Expires != nil {
+					if x.Expires != nil && x.Expires.AsTime().UnixNano() != lostfound.Never {
 						list[len(list)-1].Expires = x.Expires.AsTime()
 						why += " (expires " + x.Expires.AsTime().Local().Format(time.DateOnly) + ")"
 					}

@@ -52,7 +52,7 @@ Files outside /unum are not part of the transaction, nor are those that your she
 a redirection: write unum tx -- sh -c 'COMMAND >FILE'. A dry run discards the command's
 changes to this node's other files too.
 
-The files of a transaction that does not commit are kept for up to a week: see unum lost.
+The files of a transaction that does not commit are kept until you drop them: see unum lost.
 If the node lacks the space to keep them, the transaction fails, unless you give --accept-loss.
 
 With --agree N, the command runs on N different nodes. One result is committed and printed if

@@ -40,9 +40,9 @@ func mentionLost(r *txclient.Result) {
 	case r.Unanswered:
 		say("look for the files that the command wrote with: unum lost list")
 	case len(r.Lost) == 1 && r.Attempts == 1:
-		say("the files that the command wrote are kept for at least a day: unum lost restore %d --to DIR", r.Lost[0])
+		say("the files that the command wrote are kept: unum lost restore %d --to DIR", r.Lost[0])
 	case len(r.Lost) > 0:
-		say("the files of the aborted attempts are kept for at least a day: unum lost restore ID --to DIR, with the IDs %v", r.Lost)
+		say("the files of the aborted attempts are kept: unum lost restore ID --to DIR, with the IDs %v", r.Lost)
 	}
 }
 

@@ -7083,7 +7083,7 @@ type LostRest struct {
 	Why           string                 `protobuf:"bytes,6,opt,name=why,proto3" json:"why,omitempty"`         // the session was lost
 	Part          bool                   `protobuf:"varint,7,opt,name=part,proto3" json:"part,omitempty"`      // the daemon ended while it wrote it: the end is missing
 	Held          bool                   `protobuf:"varint,8,opt,name=held,proto3" json:"held,omitempty"`      // in the daemon's memory only: the disk takes no more
-	Expires       *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=expires,proto3" json:"expires,omitempty"` // of discarded data; other lost changes stay until they are dropped
+	Expires       *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=expires,proto3" json:"expires,omitempty"` // of discarded data, in the year 2262 for never; other lost changes stay until they are dropped
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

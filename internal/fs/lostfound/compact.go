@@ -54,7 +54,7 @@ func (j *Journal) compact(tx string, content func(add func(Record)) error) error
 	err := j.summarize(func(r Record) { next.append(r) }, content)
 	if errs.Has(err, errs.NoSpace) { // the cluster keeps too much; the next attempt may fit
 		old := s.selectDiscarded(func(h *journalHead) bool {
-			return h.Tx != "" && h.Payer == j.head.Payer && h.age() >= protectedFor
+			return h.Tx != "" && h.Payer == j.head.Payer && h.expiredAfter(protectedFor)
 		})
 		err = errors.Join(err, s.evict(old[:min(1, len(old))]))
 	}

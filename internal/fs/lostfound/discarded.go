@@ -18,7 +18,7 @@ const (
 	discardedDir = "discarded"
 	openPrefix   = "open-"
 
-	// discardedFor is how long discarded data is kept.
+	// discardedFor is how long discarded data is kept, if it expires.
 	discardedFor = 7 * 24 * time.Hour
 	// protectedFor is how long it stays even if its owner's later data needs the space.
 	protectedFor = 24 * time.Hour
@@ -78,7 +78,7 @@ func (s *Store) reserve(by *journalHead, more usage) (victims []*journalHead, _ 
 	}
 	spare := func(h *journalHead) bool { return h.Payer == by.Payer && h.Spare }
 	old := func(h *journalHead) bool {
-		return h.Payer == by.Payer && !h.Spare && !by.Spare && h.age() >= protectedFor
+		return h.Payer == by.Payer && !h.Spare && !by.Spare && h.expiredAfter(protectedFor)
 	}
 	for _, h := range slices.Concat(s.selectDiscarded(spare), s.selectDiscarded(old)) {
 		if victims, freed = append(victims, h), freed.plus(usage{1, h.Length}, 1); take() {
@@ -98,7 +98,13 @@ func (s *Store) evict(victims []*journalHead) error {
 	return nil
 }
 
-func (h *journalHead) age() time.Duration { return time.Since(time.Unix(0, h.Rest.Time)) }
+// expires reports whether the store may remove the set by itself.
+func (h *journalHead) expires() bool { return h.Spare || h.Expendable || h.Payer.Versions }
+
+// expiredAfter reports whether the set expires, and has that age.
+func (h *journalHead) expiredAfter(age time.Duration) bool {
+	return h.expires() && time.Since(time.Unix(0, h.Rest.Time)) >= age
+}
 
 // selectDiscarded returns the matching sets, the oldest first.
 func (s *Store) selectDiscarded(match func(*journalHead) bool) (list []*journalHead) {
@@ -114,7 +120,7 @@ func (s *Store) selectDiscarded(match func(*journalHead) bool) (list []*journalH
 }
 
 func (s *Store) expire() {
-	for _, h := range s.selectDiscarded(func(h *journalHead) bool { return h.age() >= discardedFor }) {
+	for _, h := range s.selectDiscarded(func(h *journalHead) bool { return h.expiredAfter(discardedFor) }) {
 		if err := s.Drop(h.Rest.ID); err != nil && !errs.Has(err, errs.NotFound) {
 			s.log.Warn("cannot remove expired data", "lost", h.Rest.ID, "err", err)
 			return
@@ -133,7 +139,9 @@ func (s *Store) syncDiscarded() error {
 func (s *Store) addDiscarded(id uint64, h journalHead) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	h.Rest.ID, h.Rest.Part, h.Rest.Expires = id, h.Part, h.Rest.Time+int64(discardedFor)
+	if h.Rest.ID, h.Rest.Part, h.Rest.Expires = id, h.Part, Never; h.expires() {
+		h.Rest.Expires = h.Rest.Time + int64(discardedFor)
+	}
 	s.discarded[id] = &h
 	s.charge(h.Payer, usage{1, h.Length}, 1)
 }

@@ -8,7 +8,8 @@
 // held while it exists only in memory.
 //
 // Discarded data is a Rest that Unum has given up on purpose, such as an aborted transaction's files.
-// A Journal records it beforehand. It expires, has its own limits, and does not affect health.
+// A Journal records it beforehand. It has its own limits, does not affect health, and expires unless it may be the
+// only copy of something.
 //
 // # On disk
 //
@@ -25,7 +26,7 @@
 //
 //   - When Keep returns, its input is on disk, held, or dropped with an error in the log. Summary
 //     reports which.
-//   - A Rest is immutable, and only Drop removes it. The store itself drops only discarded data.
+//   - A Rest is immutable, and only Drop removes it. The store itself drops only discarded data that expires.
 //
 // # Lock order
 //

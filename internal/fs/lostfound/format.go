@@ -6,6 +6,7 @@ import (
 	"hash"
 	"hash/crc32"
 	"io"
+	"math"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -29,9 +30,12 @@ type Rest struct {
 
 	Part bool `cbor:"-"` // the daemon ended while it wrote it, or its journal has failed
 	Held bool `cbor:"-"` // in memory only
-	// Expires is when discarded data is removed, in Unix nanoseconds. It is 0 for other rests.
+	// Expires is when discarded data is removed, in Unix nanoseconds, or Never. It is 0 for other rests.
 	Expires int64 `cbor:"-"`
 }
+
+// Never is the Expires of discarded data that stays until it is dropped.
+const Never = math.MaxInt64
 
 // Discarded reports whether the rest comes from a Journal. Its files may then have other owners.
 func (r *Rest) Discarded() bool { return r.Expires != 0 }

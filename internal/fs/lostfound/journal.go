@@ -60,6 +60,10 @@ func (s *Store) BeginVersion(owner uint32, why string) *Journal {
 	return j
 }
 
+// AcceptLoss lets the files expire, and give way to their owner's later ones. Those of a transaction otherwise stay
+// until they are dropped, because its command may have deleted their sources. It precedes the first record.
+func (j *Journal) AcceptLoss() { j.head.Expendable = true }
+
 // Err returns why records are missing from a journal that is not spare, or nil.
 func (j *Journal) Err() error {
 	j.mu.Lock()

@@ -56,6 +56,8 @@ type journalHead struct {
 	Spare  bool    `cbor:"4,keyasint,omitempty"` // see Store.Begin
 	Payer  account `cbor:"5,keyasint"`
 	Tx     string  `cbor:"6,keyasint,omitempty"` // the transaction whose blocks it needs
+
+	Expendable bool `cbor:"7,keyasint,omitempty"` // see Journal.AcceptLoss
 }
 
 const (

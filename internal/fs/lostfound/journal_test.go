@@ -17,9 +17,14 @@ import (
 	"github.com/unum-os/unum/internal/fs/meta"
 )
 
-// writeFile begins a journal with a file of so many pieces.
+// writeFile begins a journal that expires, with a file of so many pieces.
 func writeFile(s *Store, owner uint32, spare bool, pieces int, data []byte) *Journal {
 	j := s.Begin(owner, "crash", spare)
+	j.AcceptLoss()
+	return fillJournal(j, pieces, data)
+}
+
+func fillJournal(j *Journal, pieces int, data []byte) *Journal {
 	j.Append(Record{Kind: Create, Ino: 7, Attr: &meta.Attr{Ino: 7, Mode: syscall.S_IFREG, Nlink: 1}}, Record{Kind: Bind, Ino: 7, Dir: 1, Name: []byte("f\xff")})
 	for i := range pieces {
 		j.Append(Record{Kind: Write, Ino: 7, Off: uint64(i * len(data)), Data: data, Time: 5})
@@ -55,6 +60,39 @@ func TestJournalSurvivesAndExpires(t *testing.T) {
 		}
 		if names, _ := s.fs.List("/n/lost/discarded"); len(names) > 0 || s.used != (usage{}) {
 			t.Errorf("left: %q, %+v", names, s.used)
+		}
+	})
+}
+
+// An aborted mv has deleted its source, so neither time nor later transactions may remove its files.
+func TestOnlyCopyStays(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := newDisk(t)
+		m.SetSize(200 << 20) // 40 MiB for a user
+		abort := func(s *Store, mib int) (uint64, error) {
+			return fillJournal(s.Begin(1, "", false), mib, make([]byte, 1<<20)).Keep("aborted")
+		}
+		s := open(t, m)
+		id, err := abort(s, 20)
+		if err == nil {
+			j := fillJournal(s.Begin(1, "", false), 2, []byte("abc"))
+			j.Compact("large", inBlock)
+			_, err = j.Keep("aborted")
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(10 * discardedFor)
+		s = open(t, m.Crash(0))
+		s.expire()
+		j := fillJournal(s.Begin(1, "", false), 2, []byte("abc"))
+		j.Compact("next", func(func(Record)) error { return errFull })
+		j.Drop()
+		if _, err := abort(s, 25); !errs.Has(err, errs.NoSpace) {
+			t.Errorf("a transaction beyond the limit: %v", err)
+		}
+		if r, err := s.Get(id); err != nil || r.Expires != Never || r.Part || !s.Needs("large") {
+			t.Errorf("%+v, %v; the blocks are kept: %v", r, err, s.Needs("large"))
 		}
 	})
 }
@@ -109,7 +147,7 @@ func TestJournalFormat(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := newDisk(t)
 		s := open(t, m)
-		j := writeFile(s, 1, true, 2, []byte("abc"))
+		j := fillJournal(s.Begin(1, "crash", true), 2, []byte("abc"))
 		j.Append(Record{Kind: Punch, Ino: 7, Off: 1, Len: 1}, Record{Kind: SetXattr, Ino: 7, Name: []byte("user.a"), Value: []byte("b")})
 		id, err := j.Keep("why")
 		f, openErr := disk.OpenReadWrite(m, s.discardedFile(id))

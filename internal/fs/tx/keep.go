@@ -4,7 +4,6 @@ import (
 	"context"
 	"maps"
 	"slices"
-	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
@@ -13,9 +12,6 @@ import (
 )
 
 const (
-	// keptFor is how long after Keep the blocks of an unresponsive coordinator stay. It outlasts the transaction and the
-	// week for which its node would have kept the files.
-	keptFor = 8 * 24 * time.Hour
 	// keptQuotas is how many times a volume's quota other transactions may keep in it before Keep refuses.
 	keptQuotas = 3
 	// keptRounds is how many times less often leaders ask about an aborted transaction than about an open one.
@@ -67,16 +63,11 @@ func (t *Tx) checkKept(now meta.View, v ids.Volume, quota uint64) error {
 	return err
 }
 
-// watchKept frees an aborted transaction's blocks in one volume when its coordinator no longer needs them.
-func (m *Manager) watchKept(ctx context.Context, v ids.Volume, id meta.TxID, since time.Time) {
-	for heard := clock.Awake(); ctx.Err() == nil && slices.Contains(m.unfinished(v), id); clock.Sleep(ctx, keptRounds*m.timing.every) {
-		a, err := m.ask(ctx, id)
-		if err == nil {
-			heard = clock.Awake()
-		} else {
-			a.Needed = clock.Wall().Sub(since) < keptFor || clock.Awake().Sub(heard) < max(m.timing.openSilence, m.cfg.Patience())
-		}
-		if a.Needed {
+// watchKept frees an aborted transaction's blocks in one volume when its coordinator no longer needs them, or has left
+// the cluster. They may be the only copy of the files, so silence is not enough.
+func (m *Manager) watchKept(ctx context.Context, v ids.Volume, id meta.TxID) {
+	for ; ctx.Err() == nil && slices.Contains(m.unfinished(v), id); clock.Sleep(ctx, keptRounds*m.timing.every) {
+		if a, err := m.ask(ctx, id); err == nil && a.Needed || err != nil && !m.cfg.Removed(id.Node) {
 			continue
 		}
 		if _, err := m.step(ctx, v, meta.TxCommand{Step: meta.TxForget, ID: id}); err != nil {

@@ -48,20 +48,24 @@ func TestKeptBlocksOutlastAnAbort(t *testing.T) {
 	}
 }
 
-func TestKeptBlocksOfAnUnresponsiveNodeExpire(t *testing.T) {
-	c := start(t, 1, func(m *Manager) { m.timing.openSilence = 0 })
+func TestKeptBlocksOfAnUnresponsiveNodeStayUntilItsRemoval(t *testing.T) {
+	var removed atomic.Bool
+	var checked atomic.Int32
+	c := start(t, 1, func(m *Manager) {
+		m.timing.openSilence = 0
+		m.cfg.Removed = func(ids.Node) bool { checked.Add(1); return removed.Load() }
+	})
 	n := c.nodes[0]
-	recent, old := n.begin(), n.begin()
-	stays, goes := recent.write(recent.create(ids.RootInode, "a", syscall.S_IFREG), "a"), old.write(old.create(ids.RootInode, "b", syscall.S_IFREG), "b")
-	c.must(recent.Keep(t.Context()))
-	c.propose(0, meta.Command{Tx: &meta.TxCommand{Step: meta.TxKeep, ID: old.id, Time: 1}})
-	var asked atomic.Int32
+	w := n.begin()
+	e := w.write(w.create(ids.RootInode, "a", syscall.S_IFREG), "a")
+	c.propose(0, meta.Command{Tx: &meta.TxCommand{Step: meta.TxKeep, ID: w.id, Time: 1}}) // long ago
 	n.Handle(MethodRunning, func(context.Context, ids.Node, []byte, []byte) (any, []byte, error) {
-		asked.Add(1)
 		return nil, nil, errs.Unavailable.Err()
 	})
-	testenv.Await(t, "the old block is freed", func() bool { return !n.references(0, goes) && (asked.Load() > 5 || !n.references(0, stays)) })
-	if !n.references(0, stays) {
-		t.Error("the recent block is freed")
+	testenv.Await(t, "the leader asks repeatedly", func() bool { return checked.Load() > 2 || !n.references(0, e) })
+	if !n.references(0, e) {
+		t.Fatal("the block is freed")
 	}
+	removed.Store(true)
+	testenv.Await(t, "the block is freed", func() bool { return !n.references(0, e) })
 }

@@ -75,6 +75,8 @@ type Config struct {
 	RequireSpace func(ctx context.Context, v ids.Volume, bytes uint64) error
 	// Needs reports whether this node still needs the blocks of a closed transaction that has called Keep.
 	Needs func(id string) bool
+	// Removed reports whether a node is known to have left the cluster.
+	Removed func(ids.Node) bool
 	// Patience returns how long transactions wait for an outage to pass. Nil: 0.
 	Patience func() time.Duration
 	Log      *slog.Logger

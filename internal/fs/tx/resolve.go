@@ -185,7 +185,7 @@ func (m *Manager) watch(ctx context.Context, v ids.Volume, id meta.TxID) {
 	w := watchdog{heard: clock.Awake(), advanced: clock.Awake()}
 	for ; ctx.Err() == nil && slices.Contains(m.unfinished(v), id); clock.Sleep(ctx, m.timing.every) {
 		if rec, _ := m.local(v).TxRecord(id); rec.Aborted { // Run reports an unreadable replica
-			m.watchKept(ctx, v, id, time.Unix(0, rec.Kept))
+			m.watchKept(ctx, v, id)
 			return
 		}
 		abandoned := m.abandoned(ctx, v, id, &w)

@@ -219,6 +219,7 @@ func boot(t *testing.T, disks []*disk.Mem, b *blocks, options ...func(*Manager))
 			Volumes:      func(context.Context) ([]ids.Volume, error) { return slices.Clone(volumes), nil },
 			Deleted:      func(v ids.Volume) bool { return host.Group(v.Group()) == nil },
 			Needs:        func(string) bool { return false },
+			Removed:      func(ids.Node) bool { return false },
 			Quota:        func(ids.Volume) quota.Limits { return quota.Limits{Volume: quota.Amount{Bytes: c.quota.Load()}} },
 			RequireSpace: func(context.Context, ids.Volume, uint64) error { return nil }})
 		n.timing.every, n.timing.silence = resolveEvery/10, preparedSilence/10

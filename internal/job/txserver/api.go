@@ -73,7 +73,9 @@ func (s *Server) hold(stream call, owner caller, begin *api.TransactionRequest) 
 	cfg.IsOwner = func(uid uint32) bool { return uid == owner.UID || slices.Contains(owner.Also, uid) }
 	isolated := (begin.DryRun || begin.Place) && begin.Isolate
 	cfg.Journal = s.cfg.Lost.Begin(owner.UID, "transaction "+txn.ID()+": the daemon stopped", isolated)
-	cfg.AcceptLoss = begin.AcceptLoss
+	if cfg.AcceptLoss = begin.AcceptLoss; begin.AcceptLoss {
+		cfg.Journal.AcceptLoss()
+	}
 	view := txfs.New(ctx, cfg)
 	mount, err := fusefs.ServeDetached(fusefs.Config{Dir: s.cfg.Mount, Tree: s.cfg.Local(view), Log: s.cfg.Log, MaxRequests: maxRequests,
 		Patience: s.cfg.View.Patience})

@@ -21,6 +21,7 @@ func (sp *Space) Transactions(cluster string, patience func() time.Duration, nee
 		Needs:    needs,
 		Quota:    func(v ids.Volume) quota.Limits { return cat.Settings(v).Limits() },
 		Deleted:  cat.Deleted,
+		Removed:  func(p ids.Node) bool { m, known := cat.Known()[p]; return known && !m.State.Belongs() },
 		Volumes: func(ctx context.Context) (all []ids.Volume, err error) {
 			err = cat.Sync(ctx)
 			for _, v := range cat.AllVolumes() {
