@@ -23,7 +23,7 @@ func (m *Mount) mount() error {
 	if err != nil {
 		return err
 	}
-	if err := m.attach(c.mount); err != nil {
+	if err := m.attach(c.mount, m.cfg.Dir); err != nil {
 		c.close()
 		return err
 	}
@@ -63,7 +63,7 @@ func (m *Mount) connectAs(name string) (connection, error) {
 	if m.cfg.Unprivileged {
 		attrs = unix.MOUNT_ATTR_NOSUID | unix.MOUNT_ATTR_NODEV
 	}
-	mnt, err := newMount("fuse", attrs, "source=unum", "subtype="+name, "fd="+strconv.Itoa(fd), "rootmode=40000",
+	mnt, err := newMount("fuse", attrs, "source="+source(m.cfg.Dir), "subtype="+name, "fd="+strconv.Itoa(fd), "rootmode=40000",
 		"user_id=0", "group_id=0", "max_read="+strconv.Itoa(maxWrite), "allow_other", "default_permissions")
 	if err != nil {
 		unix.Close(fd)
@@ -104,27 +104,27 @@ func (m *Mount) mountError(err error) error {
 		WithRemedy("check that the directory exists and that you are root")
 }
 
-// attach puts a detached mount at the directory. Where a killed daemon has left
+// attach puts a detached mount at a directory. Where a killed daemon has left
 // its mount the new one comes below it first, so that no program takes the bare directory
 // for an empty tree. Kernels before 6.5 cannot do that, and briefly show what Protect has left.
-func (m *Mount) attach(mnt int) error {
+func (m *Mount) attach(mnt int, dir string) error {
 	below := false
-	for dead(m.cfg.Dir) {
+	for dead(dir) {
 		if !below {
-			err := unix.MoveMount(mnt, "", unix.AT_FDCWD, m.cfg.Dir, unix.MOVE_MOUNT_F_EMPTY_PATH|moveMountBeneath)
+			err := unix.MoveMount(mnt, "", unix.AT_FDCWD, dir, unix.MOVE_MOUNT_F_EMPTY_PATH|moveMountBeneath)
 			if below = err == nil; !below {
-				m.log.Debug("cannot mount beneath the dead mount", "dir", m.cfg.Dir, "err", err)
+				m.log.Debug("cannot mount beneath the dead mount", "dir", dir, "err", err)
 			}
 		}
-		if err := unix.Unmount(m.cfg.Dir, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW); err != nil {
+		if err := unix.Unmount(dir, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW); err != nil {
 			return m.mountError(err)
 		}
-		m.log.Info("dead mount removed", "dir", m.cfg.Dir)
+		m.log.Info("dead mount removed", "dir", dir)
 		if below {
 			return nil
 		}
 	}
-	return m.mountError(unix.MoveMount(mnt, "", unix.AT_FDCWD, m.cfg.Dir, unix.MOVE_MOUNT_F_EMPTY_PATH))
+	return m.mountError(unix.MoveMount(mnt, "", unix.AT_FDCWD, dir, unix.MOVE_MOUNT_F_EMPTY_PATH))
 }
 
 const moveMountBeneath = 0x200 // MOVE_MOUNT_BENEATH

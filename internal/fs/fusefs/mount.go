@@ -198,6 +198,7 @@ func (m *Mount) Run(ctx context.Context) error {
 			}
 		})
 	}
+	m.reviveBinds()
 	if set := RequestTimeout(); set != nil {
 		m.log.Warn("the kernel aborts the mount if a program waits long for a file lock: set these sysctls to 0 and restart the node", "dir", m.cfg.Dir, "sysctl", set)
 	}

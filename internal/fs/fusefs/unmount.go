@@ -50,9 +50,7 @@ func (m *Mount) unmount() {
 func (m *Mount) unmountIdle(giveUp <-chan struct{}) bool {
 	pause := time.NewTicker(50 * time.Millisecond)
 	defer pause.Stop()
-	if m.CopiesPages() { // copies that are on their way do not keep the mount busy
-		m.Sync()
-	}
+	m.Sync() // neither copies that are on their way nor the users of a bind mount keep the mount busy
 	for {
 		err := unix.Unmount(m.cfg.Dir, unix.UMOUNT_NOFOLLOW)
 		if err == nil {
