@@ -43,7 +43,7 @@ func (c *clientParts) open() (err error) {
 	}
 	c.catalog.Restore(dir)
 	c.user = usermount.New(usermount.Config{Mount: c.cfg.Mount, Log: c.log("usermount"), Dir: dir, Logins: c.logins,
-		Tracker: c.tracker, Open: c.openUserFiles})
+		Tracker: c.tracker, Node: c.owner(), Open: c.openUserFiles})
 	c.lost, err = lostfound.Open(c.cfg.FS, dir.Join(datadir.DirLost), c.log("lostfound"))
 	return err
 }
@@ -56,7 +56,7 @@ func (c *clientParts) parts() []part {
 }
 
 // openUserFiles stacks the trees that the kernel of a client node sees while a user is logged in.
-func (c *clientParts) openUserFiles(u *usermount.User) (*usermount.Stack, error) {
+func (c *clientParts) openUserFiles(u *usermount.User, kept *fusefs.Keep) (*usermount.Stack, error) {
 	storage := remote.New(remote.Config{RPC: c.user.Link(c.ep, u), Proof: u.Proof})
 	configure := func(v ids.Volume, cfg *client.Config) {
 		storage.Configure(v, cfg)
@@ -70,15 +70,15 @@ func (c *clientParts) openUserFiles(u *usermount.User) (*usermount.Stack, error)
 		}
 	}
 	files := client.NewTree(client.Config{Self: c.id, Peers: storage, Members: c.catalog.StorageNodes, Own: configure, IsMirror: c.catalog.IsMirror,
-		Log: c.log("fileclient"), SetAside: quarantine, Patience: c.filePatience}, c.catalog.AwaitVolume)
-	local, err := c.openOffline(u, files)
+		Memory: kept.Memory, Lost: kept.Lost, Log: c.log("fileclient"), SetAside: quarantine, Patience: c.filePatience}, c.catalog.AwaitVolume)
+	local, err := c.openOffline(u, files, kept.Memory)
 	if err != nil {
 		return nil, err
 	}
 	s.Files, s.Offline = files, local
 	s.Parts = append(s.Parts, files.Run, func(ctx context.Context) error { return usermount.FollowVolumes(ctx, c.catalog, files) }, local.Run)
 
-	sessions, err := c.openSessionVolumes(sessionfs.Config{Below: local, Client: files, Lost: c.lost,
+	sessions, err := c.openSessionVolumes(sessionfs.Config{Below: local, Client: files, Memory: kept.Memory, Lost: c.lost,
 		Session: func(v ids.Volume) bool { return c.isSessionVolume(v) && !local.Manages(v) }})
 	if err != nil {
 		return nil, err
@@ -86,21 +86,22 @@ func (c *clientParts) openUserFiles(u *usermount.User) (*usermount.Stack, error)
 	s.Sessions, s.Parts = sessions, append(s.Parts, sessions.Run)
 
 	asUser := userfs.New(sockets.Guard(sessions, socketlive.Ask(c.ep, c.tracker, u, s)), userfs.Config{Account: u.Account, User: u.IDs, Map: u.Map})
-	s.Mount = fusefs.New(fusefs.Config{Dir: c.cfg.Mount, Tree: asUser, Log: c.log("fusefs"), Guard: true, Unprivileged: true, Passthrough: true,
+	s.Mount = fusefs.New(fusefs.Config{Dir: c.cfg.Mount, Tree: asUser, Log: c.log("fusefs"), Guard: true, Keep: kept, Unprivileged: true, Passthrough: true,
 		Patience: c.catalog.Patience})
 	local.SetKernel(treeKernel{sessions.Attach(s.Mount), func() idmap.Map { return u.Map }})
-	watcher := watch.New(watch.Config{Files: s.Files, Mount: s.Mount, Node: s.Offline.Node, Log: c.log("watch"),
+	s.Watch = watch.New(watch.Config{Files: s.Files, Mount: s.Mount, Node: s.Offline.Node, Log: c.log("watch"),
+		Store: c.cfg.dir(), Record: datadir.FileWatched, Inherited: kept.Inherited(),
 		Inode: func(node ids.Inode) ids.Inode { return s.Offline.Inode(s.Sessions.Inode(node)) }})
-	s.Parts = append(s.Parts, watcher.Run)
+	s.Parts = append(s.Parts, s.Watch.Run)
 	s.Collectors = slices.Concat(s.Collectors, files.Collectors(), s.Mount.Collectors())
 	return s, nil
 }
 
 // openOffline builds the layer with which a user works without a network.
-func (c *clientParts) openOffline(u *usermount.User, files *client.Tree) (*offline.Tree, error) {
+func (c *clientParts) openOffline(u *usermount.User, files *client.Tree, memory *fusefs.Memory) (*offline.Tree, error) {
 	return offline.New(offline.Config{
 		Probe:  func(ctx context.Context) error { return usermount.ProbeServers(ctx, c.ep, c.catalog) },
-		Client: files, WeakDelay: c.cfg.WeakLink, User: u.Name, Machine: c.cfg.Hostname, Log: c.log("offline"),
+		Client: files, Memory: memory, WeakDelay: c.cfg.WeakLink, User: u.Name, Machine: c.cfg.Hostname, Log: c.log("offline"),
 		FS: c.cfg.FS, Dir: c.cfg.dir().Join(datadir.DirOffline, fmt.Sprint(u.UID)),
 		Limit: c.cache.Limit, Reserve: func(bytes int64) { c.cache.Reserve("offline", bytes) },
 		Deleted: c.catalog.Deleted,

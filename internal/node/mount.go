@@ -245,24 +245,5 @@ func (t *mountParts) handOver(unflushed bool) (err error) {
 	if err := t.sockets.Pause(ctx); err != nil {
 		return errs.Wrap(err, "hand over", t.cfg.Mount)
 	}
-	done, synced := make(chan error, 1), make(chan struct{})
-	go func() {
-		t.fuse.Sync()
-		close(synced)
-		done <- t.fs.tree.Settle(ctx)
-	}()
-	select {
-	case err = <-done:
-	case <-ctx.Done():
-		err = errs.E(errs.Timeout, "hand over", t.cfg.Mount, "pending changes could not be flushed within %v", handOverLimit)
-	}
-	if err != nil && !unflushed {
-		return err
-	}
-	select {
-	case <-synced:
-		return t.fuse.Leave()
-	case <-time.After(handOverLimit): // a thread that waits in the mount would make the guard abort it
-		return err
-	}
+	return t.fuse.HandOver(handOverLimit, unflushed, t.fs.tree.Settle)
 }

@@ -33,7 +33,7 @@ func (n *Node) KillJobs(why string) {
 	}
 }
 
-// KeepClientCommands has a client node leave its attached commands to the next daemon. It hands over nothing else.
+// KeepClientCommands has a client node leave its attached commands to the next daemon.
 func (n *Node) KeepClientCommands() {
 	if n.client.relay != nil {
 		n.client.relay.ExpectRestart()
@@ -69,11 +69,14 @@ func (n *Node) unlessJobsEnd(handOver func() error) func() error {
 }
 
 func (n *Node) handOver(unflushed bool) error {
-	if !n.mount.mounted.Load() || n.leaver.Committed() {
+	if n.client.user == nil && !n.mount.mounted.Load() || n.leaver.Committed() {
 		return errs.E(errs.NotSupported, "hand over", n.cfg.Mount, "there is nothing that the next daemon could take over")
 	}
 	if err := n.upgrades.CheckSuccessor(); err != nil {
 		return err
+	}
+	if n.client.user != nil {
+		return n.client.user.HandOver(handOverLimit, unflushed)
 	}
 	n.restart.run(n)
 	return n.mount.handOver(unflushed)

@@ -1,6 +1,7 @@
 package fusefs
 
 import (
+	"context"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -53,6 +54,33 @@ func (m *Mount) prepareMemory() {
 // keep starts the guard.
 func (m *Mount) keep() (*guard, error) {
 	return startGuard(m.cfg.Dir, m.minor, m.limit, m.fd, m.memory())
+}
+
+// HandOver writes the mappings back, calls flush and then Leave. With unflushed, it goes on if that takes longer than
+// limit or fails, and leaves the changes to the next process.
+func (m *Mount) HandOver(limit time.Duration, unflushed bool, flush func(context.Context) error) (err error) {
+	ctx, cancel := context.WithTimeout(context.Background(), limit)
+	defer cancel()
+	done, synced := make(chan error, 1), make(chan struct{})
+	go func() {
+		m.Sync()
+		close(synced)
+		done <- flush(ctx)
+	}()
+	select {
+	case err = <-done:
+	case <-ctx.Done():
+		err = errs.E(errs.Timeout, "hand over", m.cfg.Dir, "pending changes could not be flushed within %v", limit)
+	}
+	if err != nil && !unflushed {
+		return err
+	}
+	select {
+	case <-synced:
+		return m.Leave()
+	case <-time.After(limit): // a thread that waits in the mount would make the guard abort it
+		return err
+	}
 }
 
 // Leave is called before this process ends without unmounting. If nobody takes the mount

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"iter"
+	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -81,12 +82,13 @@ const slotSize = 64 // bytes
 
 // What the first word of a slot may be. Package client has more, from SlotOthers on.
 const (
-	slotRequest = 1 // its unique number, and what was noted
-	SlotPast    = 2 // the number by which a snapshot is shown (package snapshot)
-	SlotAliases = 3 // the first of four kinds that belong to package sessionfs
-	SlotRemote  = 7 // the number by which another site's volume is shown (package sitefs)
-	SlotWriter  = 8 // a job that has changed such a volume
-	SlotBarrier = 9 // the volume that must commit before the others (package client)
+	slotRequest = 1  // its unique number, and what was noted
+	SlotPast    = 2  // the number by which a snapshot is shown (package snapshot)
+	SlotAliases = 3  // the first of four kinds that belong to package sessionfs
+	SlotRemote  = 7  // the number by which another site's volume is shown (package sitefs)
+	SlotWriter  = 8  // a job that has changed such a volume
+	SlotBarrier = 9  // the volume that must commit before the others (package client)
+	SlotOffline = 12 // the first of four kinds that belong to package offline
 	SlotOthers  = 16
 )
 
@@ -191,6 +193,10 @@ func (m *Memory) Close() error {
 	}
 	return errors.Join(m.inbox.unmap(), unix.Munmap(m.b), unix.Close(m.fd))
 }
+
+// Discard closes the memory of a mount that has ended, once nothing refers to it. Timers of the mount's trees may
+// still use their slots for a moment.
+func (m *Memory) Discard() { runtime.SetFinalizer(m, (*Memory).Close) }
 
 func (m *Memory) slot(i int) *Slot { return (*Slot)(unsafe.Pointer(&m.b[memorySlots+i*slotSize])) }
 

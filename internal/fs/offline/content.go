@@ -56,7 +56,7 @@ func (t *Tree) Open(ctx context.Context, req vfs.Request, ino ids.Inode, flags u
 			t.below.Release(remote, o.Handle, 0, false)
 			return o, err
 		}
-		o.Handle = v.open(ino, flags, &clientHandle{ino: remote, number: o.Handle})
+		o.Handle = v.open(req, ino, flags, &clientHandle{ino: remote, number: o.Handle})
 		if v.want(ino); !req.InProcess && !v.isCoherent() { // the kernel may still have the local copy's version
 			v.invalidate(ino, false)
 			o.KeepCache = false
@@ -71,7 +71,7 @@ func (v *volume) openDisconnected(ctx context.Context, req vfs.Request, flags ui
 	if err := v.revalidateNode(ctx, ino); err != nil {
 		return o, err
 	}
-	o = v.openLocal(ino, flags)
+	o = v.openLocal(req, ino, flags)
 	switch h := v.handle(ino, o.Handle); {
 	case local.View.Withdrawn(ino):
 		err = errs.Stale.Err() // the kernel looks the name up again
@@ -104,8 +104,8 @@ func (v *volume) openDisconnected(ctx context.Context, req vfs.Request, flags ui
 }
 
 // openLocal chooses the page cache's use as the client does, because the handle may pass to it.
-func (v *volume) openLocal(id ids.Inode, flags uint32) vfs.Opened {
-	return vfs.Opened{Handle: v.open(id, flags, nil), Direct: client.Direct(flags)}
+func (v *volume) openLocal(req vfs.Request, id ids.Inode, flags uint32) vfs.Opened {
+	return vfs.Opened{Handle: v.open(req, id, flags, nil), Direct: client.Direct(flags)}
 }
 
 // check returns an error if changes through a handle were lost.

@@ -28,4 +28,6 @@
 //
 // A lost session disconnects the volume, so its unflushed changes are reintegrated. Those to files whose content was
 // not cached are quarantined, as on any node.
+//
+// If the process is killed, its successor resumes each volume with its handles, locks and changes (resume.go).
 package offline

@@ -11,6 +11,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/client"
+	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
@@ -29,6 +30,10 @@ type handle struct {
 	opened time.Time
 	below  atomic.Pointer[clientHandle] // set if the client has the file open too
 	lost   atomic.Bool                  // changes through it were lost
+
+	request uint64 // by which the kernel has opened it
+	saving  sync.Mutex
+	slot    *fusefs.Slot // nil once it is released
 
 	attaching sync.Mutex
 
@@ -55,6 +60,7 @@ func (h *handle) writes() bool { return h.flags&syscall.O_ACCMODE != syscall.O_R
 // closeBelow closes the client's handle, which releases its locks too.
 func (h *handle) closeBelow(c *client.Tree) {
 	if b := h.below.Swap(nil); b != nil {
+		h.save()
 		if owner := b.flock.Load(); owner != nil {
 			c.Release(b.ino, b.number, *owner, true)
 		} else {
@@ -78,21 +84,44 @@ func (h *handle) readDir(cookie uint64, emit func(meta.Dirent, uint64, *vfs.Entr
 }
 
 type handleTable struct {
+	memory *fusefs.Memory
+
 	mu       sync.Mutex
 	last     uint64
 	byNumber map[uint64]*handle
 }
 
-func (ht *handleTable) add(h *handle) uint64 {
+func (ht *handleTable) init(m *fusefs.Memory) { ht.memory, ht.byNumber = m, map[uint64]*handle{} }
+
+// add gives a handle its number. If the kernel has resent req, it never got the previous daemon's handle, and add
+// returns that. The client closes its own.
+func (ht *handleTable) add(req vfs.Request, h *handle) (undelivered *handle) {
 	ht.mu.Lock()
 	defer ht.mu.Unlock()
-	if ht.byNumber == nil {
-		ht.byNumber = map[uint64]*handle{}
+	var resent bool
+	if h.request, resent = req.ID(); resent {
+		for _, old := range ht.byNumber {
+			if old.request == h.request {
+				undelivered = old
+				ht.drop(old)
+			}
+		}
 	}
 	ht.last++
 	h.number |= ownHandle | ht.last
+	h.slot = ht.memory.Take(slotHandle, uint64(h.id), h.number, uint64(h.flags), h.request)
+	h.save()
 	ht.byNumber[h.number] = h
-	return h.number
+	return undelivered
+}
+
+// drop forgets a handle. The caller holds ht.mu.
+func (ht *handleTable) drop(h *handle) {
+	delete(ht.byNumber, h.number)
+	h.saving.Lock()
+	defer h.saving.Unlock()
+	ht.memory.Free(h.slot)
+	h.slot = nil
 }
 
 func (ht *handleTable) get(number uint64) *handle {
@@ -104,8 +133,10 @@ func (ht *handleTable) get(number uint64) *handle {
 func (ht *handleTable) remove(number uint64) bool {
 	ht.mu.Lock()
 	defer ht.mu.Unlock()
-	_, known := ht.byNumber[number]
-	delete(ht.byNumber, number)
+	h, known := ht.byNumber[number]
+	if known {
+		ht.drop(h)
+	}
 	return known
 }
 
@@ -116,11 +147,14 @@ func (ht *handleTable) all() []*handle {
 }
 
 // open creates a handle.
-func (v *volume) open(id ids.Inode, flags uint32, below *clientHandle) uint64 {
+func (v *volume) open(req vfs.Request, id ids.Inode, flags uint32, below *clientHandle) uint64 {
 	h := &handle{id: id, flags: flags, opened: clock.Wall()}
 	h.below.Store(below)
 	v.local.Cache.Opened(id, 1)
-	return v.handles.add(h)
+	if old := v.handles.add(req, h); old != nil {
+		v.local.Cache.Opened(old.id, -1)
+	}
+	return h.number
 }
 
 // handle returns one of the layer's handles, or a stand-in for one of the client's.

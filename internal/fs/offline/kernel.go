@@ -8,6 +8,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/client"
+	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/offline/localcopy"
 	"github.com/unum-os/unum/internal/fs/vfs"
@@ -107,6 +108,8 @@ func (v *volume) invalidate(id ids.Inode, pages bool) {
 
 // references counts the lookups that the front end holds, and the replies that the client does not wait for.
 type references struct {
+	memory *fusefs.Memory
+
 	mu      sync.Mutex
 	lookups map[ids.Inode]reference
 	replies map[reply]int
@@ -116,6 +119,35 @@ type reference struct {
 	count  uint64
 	remote ids.Inode
 	below  uint64 // lookups of remote in the client, which are returned with the last one
+	slot   *fusefs.Slot
+}
+
+// put stores a node's reference. The caller holds r.mu.
+func (r *references) put(id ids.Inode, ref reference) {
+	if ref.slot == nil {
+		ref.slot = r.memory.Take(slotReference, uint64(id))
+	}
+	ref.slot[referenceCount].Store(ref.count)
+	ref.slot[referenceRemote].Store(uint64(ref.remote))
+	ref.slot[referenceBelow].Store(ref.below)
+	r.lookups[id] = ref
+}
+
+// known lists the nodes that the front end holds.
+func (r *references) known() []ids.Inode {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Collect(maps.Keys(r.lookups))
+}
+
+// discard forgets all references of a volume that has retired.
+func (r *references) discard() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, ref := range r.lookups {
+		r.memory.Free(ref.slot)
+	}
+	clear(r.lookups)
 }
 
 type reply struct {
@@ -131,7 +163,7 @@ func (r *references) add(id ids.Inode, count uint64, remote ids.Inode) {
 	if ref.count += count; remote != 0 {
 		ref.remote, ref.below = remote, ref.below+1
 	}
-	r.lookups[id] = ref
+	r.put(id, ref)
 }
 
 func (r *references) get(id ids.Inode) reference {
@@ -150,9 +182,10 @@ func (r *references) forget(id ids.Inode, n uint64) (remote ids.Inode, below uin
 	}
 	if n < ref.count {
 		ref.count -= n
-		r.lookups[id] = ref
+		r.put(id, ref)
 		return 0, 0
 	}
+	r.memory.Free(ref.slot)
 	delete(r.lookups, id)
 	return ref.remote, ref.below + n - ref.count
 }
@@ -162,7 +195,7 @@ func (r *references) detach(c *client.Tree) []ids.Inode {
 	r.mu.Lock()
 	old := maps.Clone(r.lookups)
 	for id, ref := range old {
-		r.lookups[id] = reference{count: ref.count}
+		r.put(id, reference{count: ref.count, slot: ref.slot})
 	}
 	r.mu.Unlock()
 	for _, ref := range old {

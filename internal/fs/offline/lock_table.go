@@ -11,6 +11,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/notify"
+	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/meta"
 )
 
@@ -20,6 +21,8 @@ const lockLinger = 5 * time.Second
 // lockTable has the locks of this machine's programs. It records what the cluster grants, and decides while the volume
 // is unreachable.
 type lockTable struct {
+	memory *fusefs.Memory
+
 	mu       sync.Mutex
 	byFile   map[ids.Inode]map[lockOwner]heldLocks
 	requests int
@@ -36,6 +39,7 @@ type heldLocks struct {
 	handle *handle // through which the last one was taken
 	locks  []meta.Lock
 	grant  *clientHandle // through which the cluster has granted them all, or nil
+	slots  []*fusefs.Slot
 }
 
 func (held heldLocks) confirmed() bool {
@@ -71,10 +75,12 @@ func (lt *lockTable) set(h *handle, l meta.Lock, grant *clientHandle, granted fu
 	if lt.byFile[h.id] == nil {
 		lt.byFile[h.id] = map[lockOwner]heldLocks{}
 	}
-	if old, ok := lt.byFile[h.id][owner]; ok && !old.confirmed() {
+	old, had := lt.byFile[h.id][owner]
+	if had && !old.confirmed() {
 		grant = nil
 	}
-	lt.byFile[h.id][owner] = heldLocks{h, locks, grant}
+	lt.byFile[h.id][owner] = heldLocks{h, locks, grant, lt.saveLocks(h, locks)}
+	lt.free(old) // last, so that a daemon that is killed here loses no lock
 	lt.drop(h.id, func(_ lockOwner, held heldLocks) bool { return len(held.locks) == 0 })
 	lt.changed.Notify()
 	return nil
@@ -84,11 +90,23 @@ func (lt *lockTable) set(h *handle, l meta.Lock, grant *clientHandle, granted fu
 func (lt *lockTable) drop(id ids.Inode, which selector) {
 	owners := lt.byFile[id]
 	before := len(owners)
-	if maps.DeleteFunc(owners, which); len(owners) == 0 {
+	for o, held := range owners {
+		if which(o, held) {
+			lt.free(held)
+			delete(owners, o)
+		}
+	}
+	if len(owners) == 0 {
 		delete(lt.byFile, id)
 	}
 	if len(owners) < before {
 		lt.changed.Notify()
+	}
+}
+
+func (lt *lockTable) free(held heldLocks) {
+	for _, s := range held.slots {
+		lt.memory.Free(s)
 	}
 }
 

@@ -259,12 +259,14 @@ func (t *Tree) OpenDir(ctx context.Context, req vfs.Request, ino ids.Inode, flag
 	t.watches.note(t, req, ino)
 	v := t.of(ino)
 	if v == nil && t.routes.all()[ino] != nil {
-		return vfs.Opened{Handle: t.routes.handles.add(&handle{id: ino, number: routeHandle, flags: flags})}, nil
+		h := &handle{id: ino, number: routeHandle, flags: flags}
+		t.routes.handles.add(req, h)
+		return vfs.Opened{Handle: h.number}, nil
 	}
 	if v == nil {
 		return t.below.OpenDir(ctx, req, ino, flags)
 	}
-	return vfs.Opened{Handle: v.open(ino, syscall.O_DIRECTORY|flags&syscall.O_NOATIME, nil)}, nil
+	return vfs.Opened{Handle: v.open(req, ino, syscall.O_DIRECTORY|flags&syscall.O_NOATIME, nil)}, nil
 }
 
 // ReadDir implements vfs.Tree.

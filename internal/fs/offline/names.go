@@ -46,7 +46,7 @@ func (t *Tree) change(ctx context.Context, req vfs.Request, op meta.Op, open *ui
 				}
 			}
 		}
-		r, err := v.changeLocal(op, open)
+		r, err := v.changeLocal(req, op, open)
 		if err == nil && open != nil {
 			v.noteWriter(req, r.Attr.Ino)
 		}
@@ -103,12 +103,12 @@ func (v *volume) changeConnected(ctx context.Context, req vfs.Request, op meta.O
 		v.t.found(r.Attr.Ino, remote)
 	}
 	if open != nil {
-		r.Handle = v.open(r.Attr.Ino, *open, &clientHandle{ino: remote, number: r.Handle})
+		r.Handle = v.open(req, r.Attr.Ino, *open, &clientHandle{ino: remote, number: r.Handle})
 	}
 	return r, nil
 }
 
-func (v *volume) changeLocal(op meta.Op, open *uint32) (r result, err error) {
+func (v *volume) changeLocal(req vfs.Request, op meta.Op, open *uint32) (r result, err error) {
 	a, err := v.local.Editor.Apply(op)
 	if errs.Has(err, errs.Exists) && open != nil && *open&syscall.O_EXCL == 0 {
 		err = errs.Stale.Err() // the kernel looks the name up again, and checks the file's permissions
@@ -120,7 +120,7 @@ func (v *volume) changeLocal(op meta.Op, open *uint32) (r result, err error) {
 		v.t.found(a.Ino, 0)
 	}
 	if open != nil {
-		r.Opened = v.openLocal(a.Ino, *open)
+		r.Opened = v.openLocal(req, a.Ino, *open)
 	}
 	return r, nil
 }

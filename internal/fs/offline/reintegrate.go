@@ -44,6 +44,11 @@ func (v *volume) run(ctx context.Context) {
 	defer wg.Wait()
 	defer v.reachable.end() // stops the passes that programs have started
 	defer cancel()
+	if v.resumes && v.connected.current() == nil {
+		v.resumeDisconnected()
+	} else if v.resumes {
+		wg.Go(func() { v.catchUpInherited(ctx) })
+	}
 	wg.Go(func() { v.runPasses(ctx) })
 	wg.Go(func() { v.runFetches(ctx) })
 	wg.Go(func() { v.runSaves(ctx) })
@@ -111,6 +116,10 @@ func (v *volume) retire(ctx context.Context, deleted bool) bool {
 		for _, id := range v.refs.detach(v.t.below) {
 			v.invalidate(id, true)
 		}
+		v.refs.discard()
+		v.switching.Lock()
+		defer v.switching.Unlock()
+		v.markDisconnected(false)
 	}
 	return retired
 }

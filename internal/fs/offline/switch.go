@@ -34,12 +34,12 @@ func (v *volume) disconnect(why string) {
 	}
 	v.confirmFlushed()
 	v.local.Disconnect()
-	for _, h := range v.handles.all() {
-		if h.writes() && errs.Has(v.local.View.Check(h.id), errs.IO) {
-			h.lost.Store(true)
-		}
-	}
+	v.failWriters(func(h *handle) bool { return v.inherited.Load() || errs.Has(v.local.View.Check(h.id), errs.IO) })
 	v.connected.end()
+	v.markDisconnected(true)
+	if err := v.local.Sync(); err != nil { // the client is about to give up its copy of the tentative changes
+		v.log.Error("cannot save the offline cache", "err", err)
+	}
 	v.mu.Lock()
 	v.coherent, v.problem = false, nil
 	v.mu.Unlock()
@@ -73,7 +73,7 @@ func (v *volume) withdraw(ctx context.Context) {
 
 // lossless reports whether the local copy could take over all writers. A working link is not given up otherwise.
 func (v *volume) lossless() bool {
-	return v.local.Follower.Whole() && !slices.ContainsFunc(v.handles.all(), func(h *handle) bool { return h.writes() && !v.local.View.Cached(h.id) })
+	return !v.inherited.Load() && v.local.Follower.Whole() && !slices.ContainsFunc(v.handles.all(), func(h *handle) bool { return h.writes() && !v.local.View.Cached(h.id) })
 }
 
 // invalidateOpen makes the kernel drop the pages of all open files.
@@ -175,6 +175,9 @@ func (v *volume) handOver(ctx context.Context) (known []ids.Inode, err error) {
 	if err := v.relock(ctx); err != nil {
 		return nil, err
 	}
+	if err := v.local.Sync(); err != nil { // the next daemon must not take the sent changes for pending ones
+		return nil, err
+	}
 	known = v.refs.detach(v.t.below)
 	v.t.below.Recovered(v.id, func(ino ids.Inode) bool { return errs.Has(v.local.View.Check(v.local.View.IDOf(ino)), errs.IO) })
 	v.switching.Lock()
@@ -183,6 +186,8 @@ func (v *volume) handOver(ctx context.Context) (known []ids.Inode, err error) {
 		v.cluster.since.Store(int64(clock.Now()))
 		ok := v.local.Connect()
 		if ok {
+			v.inherited.Store(false)
+			v.markDisconnected(false)
 			v.connected.begin()
 		}
 		return ok
@@ -225,5 +230,6 @@ func (v *volume) attach(ctx context.Context, h *handle) (*clientHandle, error) {
 	if h.below.Store(&clientHandle{ino: remote, number: o.Handle, session: session()}); v.handles.get(h.number) == nil { // it was released meanwhile
 		h.closeBelow(v.t.below)
 	}
+	h.save()
 	return h.below.Load(), nil
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/notify"
 	"github.com/unum-os/unum/internal/fs/client"
+	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/lostfound"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/offline/localcopy"
@@ -41,6 +42,7 @@ type Volume struct {
 // Config configures a Tree.
 type Config struct {
 	Client *client.Tree
+	Memory *fusefs.Memory // nil if the mount ends with the process
 	// Volumes returns all volumes as last known. It must not block.
 	Volumes func() map[ids.Volume]Volume
 	// Deleted reports whether a volume is known to be deleted.
@@ -81,6 +83,7 @@ type Tree struct {
 	mu      sync.Mutex
 	ctx     context.Context // of Run; nil if it does not run
 	failed  map[ids.Volume]error
+	left    inheritance // of the volumes that are not open yet
 	running sync.WaitGroup
 }
 
@@ -91,6 +94,8 @@ func New(cfg Config) (*Tree, error) {
 	t := &Tree{cfg: cfg, below: cfg.Client, link: newLink(cfg.WeakDelay), hoarding: make(chan struct{}, 1), hoardDue: notify.NewSignal(), failed: map[ids.Volume]error{}}
 	t.volumes.Store(&map[ids.Volume]*volume{})
 	t.routes.reachable.begin()
+	t.routes.handles.init(cfg.Memory)
+	t.left = t.inherit()
 	names, err := cfg.FS.List(cfg.Dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, errs.Wrap(err, "list offline caches", cfg.Dir)
@@ -133,12 +138,12 @@ func (t *Tree) manage(id ids.Volume) {
 	if t.Manages(id) || t.failed[id] != nil {
 		return
 	}
-	v, err := openVolume(t, id)
+	v, err := openVolume(t, id, t.left[id])
 	if errs.Has(err, errs.Corrupt) {
 		aside := t.dirOf(id) + damagedMark + clock.Wall().Format("20060102-150405")
 		t.cfg.Log.Error("the offline cache is damaged; starting a new one", "kept", aside, "err", err)
 		if err = t.cfg.FS.Rename(t.dirOf(id), aside); err == nil {
-			v, err = openVolume(t, id)
+			v, err = openVolume(t, id, t.left[id])
 		}
 	}
 	if err != nil {
@@ -146,6 +151,7 @@ func (t *Tree) manage(id ids.Volume) {
 		t.cfg.Log.Error("the volume is not available offline", "volume", uint64(id), "err", err)
 		return
 	}
+	delete(t.left, id)
 	t.publish(id, v)
 	if t.ctx != nil {
 		t.start(v)
@@ -209,7 +215,7 @@ func (t *Tree) Uncovered(files []lostfound.File) []lostfound.File {
 	return slices.DeleteFunc(files, func(f lostfound.File) bool {
 		v := t.of(f.Attr.Ino)
 		// An empty file needs no cached content: the local copy has the change, or its request is being repeated there.
-		return v != nil && (f.Attr.Size == 0 || f.Attr.Nlink == 0 && len(f.Changed) == 0 || v.local.Follower.Covers(f.Attr.Ino))
+		return v != nil && !v.inherited.Load() && (f.Attr.Size == 0 || f.Attr.Nlink == 0 && len(f.Changed) == 0 || v.local.Follower.Covers(f.Attr.Ino))
 	})
 }
 

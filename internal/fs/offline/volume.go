@@ -13,6 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/notify"
 	"github.com/unum-os/unum/internal/fs/client/opctx"
+	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/inproc"
 	"github.com/unum-os/unum/internal/fs/offline/localcopy"
 	"github.com/unum-os/unum/internal/fs/vfs"
@@ -41,6 +42,10 @@ type volume struct {
 	complete  atomic.Int64  // the last clock.Instant at which no refresh was needed
 	urgent    atomic.Bool   // a program waits for the next pass
 	offered   atomic.Uint64 // the localcopy.Tick up to which the cluster has accepted or refused all changes
+	// inherited says that the client may have changes from the previous daemon, which the local copy lacks.
+	inherited    atomic.Bool
+	resumes      bool         // it has state from that daemon
+	disconnected *fusefs.Slot // set while it is; guarded by switching
 
 	stepping  chan struct{} // one reintegration at a time
 	switching sync.Mutex
@@ -53,25 +58,35 @@ type volume struct {
 	promised clock.Instant // until when the kernel may use names that no lease covers
 }
 
-func openVolume(t *Tree, id ids.Volume) (v *volume, err error) {
+func openVolume(t *Tree, id ids.Volume, left []*fusefs.Slot) (v *volume, err error) {
 	cfg := &t.cfg
 	v = &volume{t: t, id: id, log: cfg.Log.With("volume", uint64(id)), stepping: make(chan struct{}, 1),
 		cluster: &cluster{Tree: inproc.New(t.below), client: t.below, volume: id, demands: &t.demands},
-		refs:    references{lookups: map[ids.Inode]reference{}, replies: map[reply]int{}},
+		refs:    references{memory: cfg.Memory, lookups: map[ids.Inode]reference{}, replies: map[reply]int{}},
 		direct:  directWrites{byFile: map[ids.Inode]*bypassed{}},
 		fetches: fetchQueue{wake: notify.NewSignal()}}
 	v.cluster.since.Store(int64(clock.Now()))
+	v.handles.init(cfg.Memory)
+	v.locks.memory = cfg.Memory
 	v.local, err = localcopy.Open(localcopy.Config{Volume: id, Remote: v.cluster, FS: cfg.FS, Dir: t.dirOf(id), User: cfg.User, Machine: cfg.Machine,
-		Rights: cfg.Rights, Pinned: v.locks.unconfirmed, Limit: cfg.Limit, Now: clock.Wall, Log: v.log})
+		Rights: cfg.Rights, Pinned: v.locks.unconfirmed, Limit: cfg.Limit, Redo: cfg.Memory.Log(redoOwner | uint64(id)), Now: clock.Wall, Log: v.log})
 	if err != nil {
 		return nil, err
 	}
 	v.local.Name(cfg.Volumes()[id].Name)
-	if v.local.Connect() { // strict until the link proves to be down
+	if v.resumes = len(left) > 0; v.restore(left) && v.local.Connect() { // strict until the link proves to be down
 		v.coherent = true
+		v.inherited.Store(v.resumes)
 		v.connected.begin()
 		v.reachable.begin()
+		return v, nil
 	}
+	if !v.local.Disconnected() { // the previous daemon was killed before it had saved the disconnection
+		v.local.Disconnect()
+		v.inherited.Store(true)
+		v.failWriters(func(*handle) bool { return true })
+	}
+	v.markDisconnected(true)
 	return v, nil
 }
 

@@ -177,6 +177,8 @@ func (s *Service) CheckSuccessor() error {
 	installed, err := installedVersion(ctx, program)
 	switch release := ReleaseOf(installed); {
 	case errs.Has(err, errs.Timeout):
+	case s.cfg.Role == state.RoleClient && release != 0 && release < clusterversion.Release06:
+		err = errs.E(errs.NotSupported, "", "", "the installed version %s cannot take over the mount of a client node", installed)
 	case release == 0 || release >= s.cfg.Oldest():
 		return nil
 	default:

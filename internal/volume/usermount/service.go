@@ -3,6 +3,7 @@ package usermount
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"log/slog"
 	"os"
@@ -31,7 +32,9 @@ type Config struct {
 	Dir     datadir.Dir
 	Logins  *access.Logins
 	Tracker *members.Tracker
-	Open    func(*User) (*Stack, error) // builds a Stack without starting it
+	Node    string // names this node, for fusefs.Inherit
+	// Open builds a Stack without starting it. The Keep may have the previous daemon's mount.
+	Open func(*User, *fusefs.Keep) (*Stack, error)
 }
 
 // Service mounts and unmounts the file system as users log in and out.
@@ -209,18 +212,42 @@ func (sv *Service) mount(u *User) error {
 	if err := fusefs.Check(sv.cfg.Mount); err != nil { // before a session is opened in vain
 		return err
 	}
-	// A killed daemon's mount, which answers nothing, is replaced.
-	if err := os.MkdirAll(sv.cfg.Mount, 0o755); err != nil && !errors.Is(err, syscall.ENOTCONN) && !errors.Is(err, syscall.EEXIST) {
-		return errs.Wrap(err, "mount", sv.cfg.Mount)
+	kept, err := fusefs.Inherit(sv.cfg.Mount, fmt.Sprint(sv.cfg.Node, u.Account.UID, u.UID, " ", u.Name), sv.cfg.Log)
+	if err != nil {
+		return err
 	}
-	s, err := sv.cfg.Open(u)
-	if err == nil {
-		err = s.start()
+	s, err := sv.open(u, kept)
+	if err != nil {
+		return errors.Join(err, kept.Close())
 	}
-	if err == nil {
+	s.stops = append(s.stops, kept.Memory.Discard)
+	if err = s.start(); err == nil {
 		sv.stack.Store(s)
 	}
 	return err
+}
+
+func (sv *Service) open(u *User, kept *fusefs.Keep) (*Stack, error) {
+	if !kept.Inherited() {
+		// A killed daemon's mount, which answers nothing, is replaced.
+		if err := os.MkdirAll(sv.cfg.Mount, 0o755); err != nil && !errors.Is(err, syscall.ENOTCONN) && !errors.Is(err, syscall.EEXIST) {
+			return nil, errs.Wrap(err, "mount", sv.cfg.Mount)
+		}
+	}
+	return sv.cfg.Open(u, kept)
+}
+
+// HandOver prepares the mount for the next daemon, within limit for each step. With unflushed, it leaves that daemon
+// the changes that cannot be flushed now. Class NotSupported: nothing is mounted.
+func (sv *Service) HandOver(limit time.Duration, unflushed bool) error {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	s := sv.Stack()
+	if s == nil {
+		return errs.E(errs.NotSupported, "hand over", sv.cfg.Mount, "there is nothing that the next daemon could take over")
+	}
+	s.Watch.Pause(2 * limit)
+	return s.Mount.HandOver(limit, unflushed, func(ctx context.Context) error { return errors.Join(s.Offline.Save(), s.Files.Settle(ctx)) })
 }
 
 func (sv *Service) unmount() {

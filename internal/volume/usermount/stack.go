@@ -11,6 +11,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/offline"
 	"github.com/unum-os/unum/internal/fs/sessionfs"
+	"github.com/unum-os/unum/internal/fs/watch"
 )
 
 // Stack is one user's file system.
@@ -19,6 +20,7 @@ type Stack struct {
 	Offline  *offline.Tree
 	Sessions *sessionfs.Tree
 	Mount    *fusefs.Mount
+	Watch    *watch.Service
 	// Parts start in order before the mount, and stop in reverse after it. If one returns early, the Stack is rebuilt.
 	Parts      []func(context.Context) error
 	Collectors []prometheus.Collector

@@ -10,6 +10,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/meta"
 )
 
@@ -60,8 +61,10 @@ type Config struct {
 	Pinned func(ids.Inode) bool
 	// Limit returns the size of the cache in bytes. Pending changes may exceed it.
 	Limit func() int64
-	Now   func() time.Time
-	Log   *slog.Logger
+	// Redo, which may be nil, keeps the unsaved changes for the next daemon.
+	Redo *fusefs.Log
+	Now  func() time.Time
+	Log  *slog.Logger
 }
 
 // Link is a name in a directory.
@@ -105,6 +108,8 @@ type Copy struct {
 	repos   *repositories
 	route   []Hop
 	name    string
+
+	redoFailure error
 }
 
 // Open loads the Copy in cfg.Dir, or creates an empty, connected one.
@@ -118,7 +123,13 @@ func Open(cfg Config) (*Copy, error) {
 	if err != nil {
 		return nil, errors.Join(err, s.close())
 	}
+	c.redoFailure = c.redo(redoLog{cfg.Redo})
 	c.recoverFromCrash(storedFormat)
+	if c.Editor.redo.log = cfg.Redo; cfg.Redo != nil && cfg.Redo.Size() > 0 {
+		if err := c.Sync(); err != nil { // an entry that has failed must not precede new ones
+			return nil, errors.Join(err, s.close())
+		}
+	}
 	return c, nil
 }
 

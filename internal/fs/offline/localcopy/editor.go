@@ -32,6 +32,7 @@ type Editor struct {
 	repos   *repositories
 	undo    *UndoLog
 	cache   *Cache
+	redo    redoLog
 
 	changed Tick // of the latest change by a program
 }
@@ -56,9 +57,13 @@ func (e *Editor) Apply(op meta.Op) (meta.Attr, error) {
 	if err := e.authorize(&op); err != nil {
 		return meta.Attr{}, err
 	}
+	asked, before := op, e.tree.currentTick()
 	n, err := e.apply(&op, 0)
 	if err != nil {
 		return meta.Attr{}, err
+	}
+	if e.pending.isDisconnected() {
+		e.redo.add(before, &asked)
 	}
 	if setsPresentTime(&op) {
 		n.Written = n.Cur.Attr.Mtime

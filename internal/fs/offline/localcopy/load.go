@@ -82,12 +82,16 @@ func (c *Copy) Sync() error {
 	c.mu.Lock()
 	err := c.save()
 	batch, durable := c.store.lastBatch()
+	dropRedone := c.Editor.redo.cut()
 	c.mu.Unlock()
-	if err != nil || durable {
-		return err
+	if err == nil && !durable {
+		err = c.store.syncLog()
+		c.mu.Lock()
+		err = c.store.recordSync(batch, err)
+		c.mu.Unlock()
 	}
-	err = c.store.syncLog()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.store.recordSync(batch, err)
+	if err == nil {
+		dropRedone()
+	}
+	return err
 }

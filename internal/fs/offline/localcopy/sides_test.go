@@ -12,6 +12,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/meta"
 	model "github.com/unum-os/unum/internal/fs/offline/offlinetest"
 )
@@ -72,6 +73,8 @@ type laptop struct {
 	skew   time.Duration
 	limit  int64
 	user   meta.User
+
+	redoLog *fusefs.Log
 }
 
 // laptop returns a connected laptop that keeps the whole volume.
@@ -87,7 +90,7 @@ func (v *volume) laptop() *laptop {
 func (l *laptop) open() {
 	var err error
 	l.remote.Remote = l.link
-	l.Copy, err = Open(Config{Remote: &l.remote, FS: l.disk, Dir: "/cache/1", User: "u", Machine: "m", Log: quiet, Rights: func() meta.User { return l.user },
+	l.Copy, err = Open(Config{Remote: &l.remote, FS: l.disk, Dir: "/cache/1", User: "u", Machine: "m", Redo: l.redoLog, Log: quiet, Rights: func() meta.User { return l.user },
 		Limit: func() int64 { return l.limit }, Now: func() time.Time { return l.link.now().Add(l.skew) }})
 	must(l.t, err)
 }
