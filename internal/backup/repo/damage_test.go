@@ -25,6 +25,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/base/zstdcodec"
 	"github.com/unum-os/unum/internal/fs/archive"
 	"github.com/unum-os/unum/internal/fs/meta"
 )
@@ -367,7 +368,7 @@ func TestOneFileReadsLittle(t *testing.T) {
 func FuzzFrames(f *testing.F) {
 	framing := framing{place: "place", frameSize: 1024}
 	f.Add(framing.compress(bytes.Repeat([]byte("some text "), 300)), uint32(3000))
-	f.Add(encoder().EncodeAll(make([]byte, 4*frameSize), nil), uint32(10))
+	f.Add(zstdcodec.New(zstdcodec.Limits{Size: 4 * frameSize}).Compress(nil, make([]byte, 4*frameSize)), uint32(10))
 	f.Fuzz(func(t *testing.T, data []byte, size uint32) {
 		if plain, _ := framing.decompress(data); len(plain) > partSize {
 			t.Fatalf("expanded to %d bytes", len(plain))

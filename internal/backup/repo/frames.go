@@ -7,9 +7,10 @@ import (
 	"encoding/hex"
 	"fmt"
 	"slices"
-	"sync"
 
 	"github.com/klauspost/compress/zstd"
+
+	"github.com/unum-os/unum/internal/base/zstdcodec"
 )
 
 // A compressed part is a valid input for zstd -d. It is cut into frames that are compressed and checked separately, so
@@ -47,23 +48,7 @@ const (
 
 var le = binary.LittleEndian
 
-// The codecs are created at their first use, because each holds some megabytes.
-var (
-	encoder = sync.OnceValue(func() *zstd.Encoder {
-		e, err := zstd.NewWriter(nil, zstd.WithWindowSize(frameSize), zstd.WithEncoderConcurrency(transfers))
-		if err != nil {
-			panic(err) // the options are constant
-		}
-		return e
-	})
-	decoder = sync.OnceValue(func() *zstd.Decoder {
-		d, err := zstd.NewReader(nil, zstd.WithDecoderMaxMemory(frameSize), zstd.WithDecoderConcurrency(transfers))
-		if err != nil {
-			panic(err)
-		}
-		return d
-	})
-)
+var codec = zstdcodec.New(zstdcodec.Limits{Size: frameSize, Encoders: transfers, Decoders: transfers}, zstd.WithWindowSize(frameSize))
 
 // framing compresses and decompresses one part.
 type framing struct {
@@ -101,7 +86,7 @@ func (f framing) compress(plain []byte) []byte {
 		start := len(out)
 		le.PutUint32(out[skippableSize+4*n:], uint32(start))
 		out = append(out, make([]byte, frameHeaderSize)...)
-		out = encoder().EncodeAll(plain[n*f.frameSize:min(len(plain), (n+1)*f.frameSize)], out)
+		out = codec.Compress(out, plain[n*f.frameSize:min(len(plain), (n+1)*f.frameSize)])
 		header, covered := out[start:], out[start+skippableSize+frameSumSize:]
 		le.PutUint32(header, headerMagic)
 		le.PutUint32(header[4:], frameHeaderSize-skippableSize)
@@ -154,7 +139,7 @@ func (f framing) search(b []byte) map[int]frame {
 // expand appends a frame's plain bytes.
 func (f framing) expand(out []byte, x frame) ([]byte, bool) {
 	size := min(f.frameSize, x.partSize-x.number*f.frameSize)
-	plain, err := decoder().DecodeAll(x.compressed, make([]byte, 0, size))
+	plain, err := codec.Decompress(make([]byte, 0, size), x.compressed)
 	if err != nil || len(plain) != size {
 		return nil, false
 	}

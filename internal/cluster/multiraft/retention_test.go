@@ -18,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/base/zstdcodec"
 )
 
 const plenty = 1 << 40 // bytes of free space
@@ -175,7 +176,7 @@ func TestSnapshotsAreCompressed(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for name, body := range map[string][]byte{"noise": []byte("noise"), "too large": encoder().EncodeAll(bytes.Repeat([]byte{1, 0, kindData}, wire.MaxFrame), nil)} {
+	for name, body := range map[string][]byte{"noise": []byte("noise"), "too large": zstdcodec.New(zstdcodec.Limits{Size: 3 * wire.MaxFrame}).Compress(nil, bytes.Repeat([]byte{1, 0, kindData}, wire.MaxFrame))} {
 		var b bytes.Buffer
 		s := newSnapWriter(net.Conn(&tray{w: &b}))
 		s.frame(frameBegin, wire.MustMarshal(snapBegin{Group: tg, Msg: raw}), nil)

@@ -292,7 +292,7 @@ func (s *snapWriter) add(key, value []byte) error {
 func (s *snapWriter) chunk() error {
 	body := s.buf
 	if len(body) >= compressFrom && len(body) <= wire.MaxFrame {
-		if s.packed = encoder().EncodeAll(body, s.packed[:0]); len(s.packed) < len(body) {
+		if s.packed = codec.Compress(s.packed[:0], body); len(s.packed) < len(body) {
 			body = s.packed
 		}
 	}
@@ -468,7 +468,7 @@ func (h *Host) fillSnapshot(from ids.Node, c net.Conn) (*filling, error) {
 		}
 		body := fr.Body
 		if err == nil && ch.Compressed {
-			if unpacked, err = decoder().DecodeAll(body, unpacked[:0]); err != nil {
+			if unpacked, err = codec.Decompress(unpacked[:0], body); err != nil {
 				err = bad("chunk %d: %v", chunks, err)
 			}
 			body = unpacked

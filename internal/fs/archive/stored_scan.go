@@ -6,10 +6,12 @@ import (
 	"io"
 	"slices"
 
-	"github.com/klauspost/compress/zstd"
-
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/zstdcodec"
 )
+
+// pageCodec compresses the pages of an index that scan builds.
+var pageCodec = zstdcodec.New(zstdcodec.Limits{Size: maxPage, Encoders: 1})
 
 // gap is a stretch of an archive without an index in which headers are lost. Nobody knows which entries and moves it had.
 type gap struct {
@@ -28,7 +30,7 @@ func (g *gap) endsAfter(path string) bool { return g.before == "" || walkOrder(p
 func (s *Stored) scan(ctx context.Context) error {
 	s.built, s.gap, s.unchecked = nil, nil, false
 	x := &indexer{store: func(page []byte) (int64, error) {
-		s.built = append(s.built, slices.Clone(zstd.EncodeTo(nil, page)))
+		s.built = append(s.built, slices.Clone(pageCodec.Compress(nil, page)))
 		return int64(len(s.built) - 1), nil
 	}}
 	add := func(it *item, content int64) error {
@@ -59,7 +61,9 @@ func (s *Stored) scan(ctx context.Context) error {
 	return err
 }
 
-func (s *Stored) builtPage(p pageRef) ([]byte, error) { return zstd.DecodeTo(nil, s.built[p.Off]) }
+func (s *Stored) builtPage(p pageRef) ([]byte, error) {
+	return pageCodec.Decompress(nil, s.built[p.Off])
+}
 
 // readerAt returns a reader for the rest of the archive, from a header on.
 func (s *Stored) readerAt(off int64) *Reader {

@@ -81,6 +81,9 @@ func TableValue(t placement.Table) []byte {
 	w := gzip.NewWriter(&b)
 	w.Write(plain) // a buffer does not fail
 	w.Close()
+	if !bytes.Equal(EncodeTable(parseTable(b.Bytes())), plain) {
+		return plain // the state refuses it, and keeps the previous table
+	}
 	return b.Bytes()
 }
 

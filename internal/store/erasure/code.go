@@ -3,31 +3,17 @@ package erasure
 import (
 	"hash/crc32"
 	"slices"
-	"sync"
 
 	"github.com/klauspost/compress/zstd"
 	"github.com/klauspost/reedsolomon"
 
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/zstdcodec"
 )
 
 // Nodes compress a block independently, and those of one release must agree. The output may change with the library.
-var (
-	compressor = sync.OnceValue(func() *zstd.Encoder {
-		return must(zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderCRC(false),
-			zstd.WithWindowSize(ids.MaxBlock), zstd.WithEncoderConcurrency(2)))
-	})
-	decompressor = sync.OnceValue(func() *zstd.Decoder {
-		return must(zstd.NewReader(nil, zstd.WithDecoderConcurrency(0), zstd.WithDecoderMaxMemory(ids.MaxBlock)))
-	})
-)
-
-func must[T any](v T, err error) T {
-	if err != nil {
-		panic(err) // the options are constant
-	}
-	return v
-}
+var codec = zstdcodec.New(zstdcodec.Limits{Size: ids.MaxBlock, Encoders: 2},
+	zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderCRC(false), zstd.WithWindowSize(ids.MaxBlock))
 
 // Payload is a block as it is cut into shards.
 type Payload struct {
@@ -39,7 +25,7 @@ type Payload struct {
 func NewPayload(f Form, block []byte) Payload {
 	p := Payload{Source{Form: f}, block}
 	if f.Compresses() {
-		if small := compressor().EncodeAll(block, nil); len(small) < len(block)-len(block)/8 {
+		if small := codec.Compress(nil, block); len(small) < len(block)-len(block)/8 {
 			p.Compressed, p.data = true, small
 		}
 	}
@@ -92,7 +78,7 @@ func Decode(shards []Shard, buf []byte) (block []byte, p Payload, err error) {
 	if !p.Compressed {
 		return p.data, p, nil
 	}
-	if block, err = decompressor().DecodeAll(p.data, buf[:0]); err != nil {
+	if block, err = codec.Decompress(buf[:0], p.data); err != nil {
 		return nil, p, corrupt(err.Error())
 	}
 	return block, p, nil
