@@ -49,7 +49,13 @@ type Feature struct {
 
 // Features lists the features that wait for Newest. Each is a variable of this package, whose comment says what the
 // previous release would do wrong.
-var Features []Feature
+var Features = []Feature{
+	NFSUmask,
+}
+
+// NFSUmask lets the NFS server announce the attribute mode_umask. After a takeover, release 0.5 would refuse every
+// new file of a client that sends it.
+var NFSUmask = Feature{"nfs-umask", Release06, "a default ACL in place of an NFS client's umask"}
 
 // Has reports whether a cluster of this version may use the feature.
 func (v Version) Has(f Feature) bool { return v >= f.Since }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/gateway/httpfs"
+	"github.com/unum-os/unum/internal/gateway/sharefs"
 	"github.com/unum-os/unum/internal/service/compose"
 )
 
@@ -176,7 +177,7 @@ func (r *fileRequest) makeDirs(p filePath) error {
 	}
 	parent, name, err := r.parent(p)
 	if err == nil {
-		_, err = r.view.Mkdir(r.ctx, parent.ID, name, dirMode)
+		_, err = r.view.Mkdir(r.ctx, parent.ID, name, sharefs.DirMode)
 	}
 	return err
 }

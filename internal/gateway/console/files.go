@@ -18,8 +18,6 @@ import (
 const (
 	// entriesPerPage is how many entries of a directory one response holds.
 	entriesPerPage = 100
-	// fileMode and dirMode are the permissions of what the console creates, as under the usual umask.
-	fileMode, dirMode = 0o644, 0o755
 	// privateMode is for new files that usually hold passwords.
 	privateMode = 0o600
 )
@@ -42,7 +40,7 @@ func onFiles(op string, handle func(*fileRequest) (any, error)) handler {
 		if err != nil {
 			return nil, err
 		}
-		result, err := handle(&fileRequest{r, r.server.cfg.Files.As(who), p})
+		result, err := handle(&fileRequest{r, r.server.cfg.Files.As(who).WithUmask(sharefs.UsualUmask), p})
 		return result, errs.Wrap(err, op, strconv.Quote(strings.TrimSuffix(r.server.cfg.Mount+p.String(), "/")))
 	}
 }
@@ -53,14 +51,11 @@ func (r *fileRequest) resolve() (sharefs.File, filePath, error) {
 }
 
 // walk returns the file at p, and refuses every symbolic link: whoever owns a directory on the way could otherwise
-// turn a change that the user has confirmed against any file that the user may write. Each step starts from the ID
-// that the previous one has checked, so a link that appears meanwhile has no effect.
+// turn a change that the user has confirmed against any file that the user may write.
 func (r *fileRequest) walk(p filePath) (sharefs.File, error) {
-	f, err := r.view.Root(r.ctx)
-	for i := 0; i < len(p) && err == nil; i++ {
-		if f, err = r.view.Lookup(r.ctx, f.ID, p[i]); err == nil && f.IsSymlink() {
-			err = errs.E(errs.NotDir, "", "", "%q is a symbolic link, and the console changes nothing through links", r.server.cfg.Mount+p[:i+1].String())
-		}
+	f, err := r.view.Reach(r.ctx, p)
+	if link, ok := errors.AsType[*sharefs.LinkError](err); ok {
+		err = errs.E(errs.NotDir, "", "", "%q is a symbolic link, and the console changes nothing through links", r.server.cfg.Mount+filePath(link.Names).String())
 	}
 	return f, err
 }
@@ -162,7 +157,7 @@ func makeDir(r *fileRequest) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	made, err := r.view.Mkdir(r.ctx, dir.ID, r.query.Get("name"), dirMode)
+	made, err := r.view.Mkdir(r.ctx, dir.ID, r.query.Get("name"), sharefs.DirMode)
 	if err != nil {
 		return nil, err
 	}

@@ -2,9 +2,7 @@ package console
 
 import (
 	"io"
-	"syscall"
-
-	"golang.org/x/sys/unix"
+	"strconv"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/gateway/httpfs"
@@ -26,22 +24,16 @@ func (r *fileRequest) destination(dirPath filePath, name string) (destination, e
 	if err != nil {
 		return destination{}, err
 	}
-	d := destination{path: dirPath, dir: dir, name: name, mode: fileMode}
+	d := destination{path: dirPath, dir: dir, name: name, mode: sharefs.FileMode}
 	old, err := r.view.Lookup(r.ctx, dir.ID, name)
 	switch {
 	case errs.Has(err, errs.NotFound):
 		return d, nil
 	case err != nil:
 		return d, err
-	case !old.IsRegular():
-		return d, errs.E(errs.Exists, "", "", "%q exists and is not a regular file", name)
 	}
 	d.old = &old
-	access, err := r.view.Access(r.ctx, old.ID)
-	if err == nil && access&unix.W_OK == 0 {
-		err = errs.Wrap(syscall.EACCES, "replace", name)
-	}
-	return d, err
+	return d, errs.Wrap(r.view.MayOverwrite(r.ctx, old), "replace", strconv.Quote(name))
 }
 
 // store writes a file atomically and durably. It gets the owner and permissions of like, unless that is nil.

@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/vfs"
 	"github.com/unum-os/unum/internal/gateway/nfs/oncrpc"
@@ -68,6 +69,7 @@ const (
 	attrModifyTimeSet   attribute = 54
 	attrMountedOnFileID attribute = 55
 	attrExclusiveCreate attribute = 75 // since version 4.1
+	attrModeUmask       attribute = 81 // since version 4.2 (RFC 8275)
 	attrXattrSupport    attribute = 82 // since version 4.2
 	attrUnknown         attribute = 95 // stands for all that a bitmap cannot hold
 )
@@ -128,21 +130,30 @@ var (
 		attrMaxRead, attrMaxWrite, attrMode, attrNoTrunc, attrNumLinks, attrOwner, attrGroup, attrQuotaAvailHard,
 		attrQuotaAvailSoft, attrQuotaUsed, attrRawDev, attrSpaceAvail, attrSpaceFree, attrSpaceTotal, attrSpaceUsed,
 		attrAccessTime, attrAccessTimeSet, attrTimeDelta, attrMetadataTime, attrModifyTime, attrModifyTimeSet,
-		attrMountedOnFileID, attrExclusiveCreate, attrXattrSupport)
-	supported41 = supported42.minus(bitmapOf(attrXattrSupport))
+		attrMountedOnFileID, attrExclusiveCreate, attrModeUmask, attrXattrSupport)
+	supported41 = supported42.minus(bitmapOf(attrModeUmask, attrXattrSupport))
 	// supported is indexed by the minor version.
 	supported = [...]bitmap{supported41.minus(bitmapOf(attrExclusiveCreate)), supported41, supported42}
 
-	writeOnly = bitmapOf(attrAccessTimeSet, attrModifyTimeSet)
-	writable  = bitmapOf(attrSize, attrMode, attrOwner, attrGroup, attrAccessTimeSet, attrModifyTimeSet)
+	writeOnly = bitmapOf(attrAccessTimeSet, attrModifyTimeSet, attrModeUmask)
+	writable  = bitmapOf(attrSize, attrMode, attrOwner, attrGroup, attrAccessTimeSet, attrModifyTimeSet, attrModeUmask)
 	// exclusiveAttrs may be set by an exclusive create, whose verifier occupies the times.
-	exclusiveAttrs = writable.minus(writeOnly)
+	exclusiveAttrs = writable.minus(bitmapOf(attrAccessTimeSet, attrModifyTimeSet))
 	// spaceAttrs come from StatFS.
 	spaceAttrs = bitmapOf(attrFilesAvail, attrFilesFree, attrFilesTotal, attrQuotaAvailHard, attrQuotaAvailSoft,
 		attrQuotaUsed, attrSpaceAvail, attrSpaceFree, attrSpaceTotal)
 	// entryAttrs follow from a directory entry, without the inode and without search permission.
 	entryAttrs = bitmapOf(attrType, attrFSID, attrReadError, attrFileID, attrMountedOnFileID)
 )
+
+// announced returns the attributes that the server invites a client to use. A client remembers them for as long as it
+// has the mount, so every node that can take over must know them.
+func (c *compound) announced() bitmap {
+	if !c.ep.Version().Has(clusterversion.NFSUmask) {
+		return supported[c.minor].minus(bitmapOf(attrModeUmask))
+	}
+	return supported[c.minor]
+}
 
 func decodeGetAttr(r *xdr.Reader, _ uint32) action {
 	want := readBitmap(r)
@@ -221,9 +232,9 @@ func (c *compound) writeAttrs(w *xdr.Writer, o object, f sharefs.File, want bitm
 	for a := range want.all {
 		switch a {
 		case attrSupported:
-			supported[c.minor].write(w)
+			c.announced().write(w)
 		case attrExclusiveCreate:
-			exclusiveAttrs.write(w)
+			exclusiveAttrs.and(c.announced()).write(w)
 		case attrLinkSupport, attrSymlinkSupport, attrCanSetTime, attrCasePreserving, attrChownRestricted, attrHomogeneous, attrNoTrunc, attrUniqueHandles, attrXattrSupport:
 			w.Bool(true)
 		case attrNamedAttr, attrCaseInsensitive:

@@ -15,7 +15,7 @@ func (c *compound) createTarget(cl *client, a openArgs) (t target, st status) {
 		return t, st
 	}
 	dir := c.current
-	f, created, err := dir.view.Create(c.ctx, dir.id, a.name, a.attrs.modeOr(0o600), a.how != createUnchecked)
+	f, created, err := a.attrs.creator(dir).Create(c.ctx, dir.id, a.name, a.attrs.modeOr(0o600), a.how != createUnchecked)
 	t.object, t.attr, t.created, t.changed = dir.at(f.ID), f, created, created
 	if st = c.status(err); st != ok && st != errDelay && a.how != createGuarded {
 		var found status

@@ -157,6 +157,35 @@ func TestAttributes(t *testing.T) {
 	})
 }
 
+func TestUmaskYieldsToADefaultACL(t *testing.T) {
+	t.Parallel()
+	r := newRig(t)
+	s := r.serve(0)
+	for minor, want := range map[uint32]bool{1: false, 2: true} {
+		c := s.mount(minor, fmt.Sprint("client", minor))
+		for _, a := range []attribute{attrSupported, attrExclusiveCreate} {
+			r.unfinalized.Store(true)
+			equal(t, "announced beside the previous release", readBitmap(c.attr(c.root, a)).has(attrModeUmask), false)
+			r.unfinalized.Store(false)
+			equal(t, "announced", readBitmap(c.attr(c.root, a)).has(attrModeUmask), want)
+		}
+	}
+	c := s.mount(2, "a")
+	create := func(name string, dirMode, fileMode uint32) {
+		t.Helper()
+		c.want(ok, putFH(c.root), encode(opCreate, typeDirectory, name, attrs(attrModeUmask, 0o777, 0o027)))
+		equal(t, "mode of a directory", c.attr(c.lookup(c.root, name), attrMode).Uint32(), dirMode)
+		f := c.open(ok, "owner", name+".txt", accessBoth, 0, encode(true, createExclusive41, uint64(1), attrs(attrModeUmask, 0o666, 0o027)))
+		equal(t, "mode of a file", c.attr(f.handle, attrMode).Uint32(), fileMode)
+	}
+	create("plain", 0o750, 0o640)
+	_, dir := r.direct(0, "")
+	r.cluster.GrantByDefault(dir.ID, bob)
+	create("team", 0o770, 0o660)
+	c.want(errInval, putFH(c.root), setAttr(anonymousState, attrModeUmask, 0o777, 0))
+	c.want(errInval, putFH(c.root), encode(opCreate, typeDirectory, "both", bitmapOf(attrMode, attrModeUmask), string(encode(0o777, 0o777, 0))))
+}
+
 func TestPermissions(t *testing.T) {
 	inVersions(t, func(t *testing.T, r *rig, _ *testServer, c *testClient) {
 		secret := c.open(ok, "owner", "secret", accessBoth, 0, unchecked(0o400))

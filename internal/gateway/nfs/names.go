@@ -97,6 +97,11 @@ func (c *compound) initialize(o object, f sharefs.File, n newAttrs) (bitmap, sta
 	return n.asked, st
 }
 
+// creator returns the view that creates the file in dir.
+func (n newAttrs) creator(dir object) *sharefs.View {
+	return dir.view.WithUmask(func(sharefs.File) uint32 { return n.umask })
+}
+
 // modeOr returns the mode that the client asks for, or else fallback.
 func (n newAttrs) modeOr(fallback uint32) uint32 {
 	if n.Mask&meta.SetMode != 0 {
@@ -121,7 +126,7 @@ func decodeCreate(r *xdr.Reader, minor uint32) action {
 		}
 		var f sharefs.File
 		var err error
-		switch view, dir := d.dir.view, d.dir.id; kind {
+		switch view, dir := n.creator(d.dir), d.dir.id; kind {
 		case typeDirectory:
 			f, err = view.Mkdir(c.ctx, dir, name, n.modeOr(0o700))
 		case typeSymlink:

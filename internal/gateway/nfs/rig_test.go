@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/fs/inproc"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/gateway/nfs/xdr"
@@ -25,14 +26,15 @@ const alice, bob = 1000, 1001
 
 // A rig is a file system of two nodes, and the shares of one domain.
 type rig struct {
-	t        testing.TB
-	cluster  *sharefstest.Cluster
-	nodes    []*sharefs.Service
-	daemons  [2]*Node
-	patience atomic.Int64 // a time.Duration
-	domain   uint64
-	exports  [2]atomic.Pointer[[]*share.Export]
-	remove   map[string]func()
+	t           testing.TB
+	cluster     *sharefstest.Cluster
+	nodes       []*sharefs.Service
+	daemons     [2]*Node
+	patience    atomic.Int64 // a time.Duration
+	unfinalized atomic.Bool
+	domain      uint64
+	exports     [2]atomic.Pointer[[]*share.Export]
+	remove      map[string]func()
 }
 
 func newRig(t testing.TB) *rig {
@@ -129,7 +131,13 @@ type testServer struct {
 func (r *rig) endpoint(node int) share.Endpoint {
 	return share.Endpoint{Domain: r.domain, Files: r.nodes[node], Log: slog.New(slog.NewTextHandler(r.t.Output(), nil)),
 		Patience: func() time.Duration { return time.Duration(r.patience.Load()) },
-		Exports:  func() []*share.Export { return *r.exports[node].Load() },
+		Version: func() clusterversion.Version {
+			if r.unfinalized.Load() {
+				return clusterversion.Oldest
+			}
+			return clusterversion.Newest
+		},
+		Exports: func() []*share.Export { return *r.exports[node].Load() },
 		User: func(uid, gid uint32, groups []uint32) inproc.Who {
 			return inproc.Who{UID: uid, GID: gid, Groups: groups}
 		}}

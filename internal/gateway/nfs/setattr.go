@@ -17,6 +17,7 @@ import (
 type newAttrs struct {
 	vfs.SetAttr
 	now     uint32 // the bits of Mask whose time is the server's
+	umask   uint32 // of the program that creates the file, unless the client has applied it
 	asked   bitmap
 	refusal status // why they cannot be set on any file
 }
@@ -26,7 +27,7 @@ func readNewAttrs(r *xdr.Reader, minor uint32) newAttrs {
 	values := xdr.NewReader(r.Opaque(oncrpc.MaxRecord))
 	if !n.asked.within(supported[minor]) {
 		n.refusal = errAttrNotSupp
-	} else if !n.asked.within(writable) {
+	} else if !n.asked.within(writable) || n.asked.has(attrMode) && n.asked.has(attrModeUmask) {
 		n.refusal = errInval
 	} else {
 		for a := range n.asked.all {
@@ -49,6 +50,11 @@ func (n *newAttrs) read(r *xdr.Reader, a attribute) (st status) {
 	case attrMode:
 		n.Mask |= meta.SetMode
 		n.Mode = r.Uint32() & 0o7777
+	case attrModeUmask:
+		n.Mask |= meta.SetMode
+		if n.Mode, n.umask = r.Uint32()&0o7777, r.Uint32(); n.umask&^0o777 != 0 {
+			st = errInval
+		}
 	case attrOwner:
 		n.Mask |= meta.SetUid
 		n.Uid, st = readID(r)
@@ -98,6 +104,9 @@ func (c *compound) apply(o object, n newAttrs) status {
 
 func decodeSetAttr(r *xdr.Reader, minor uint32) action {
 	id, n := readStateID(r), readNewAttrs(r, minor)
+	if n.asked.has(attrModeUmask) { // it is only for new files
+		n.refusal = first(n.refusal, errInval)
+	}
 	return func(c *compound) status {
 		if st := first(c.current.inShare(errROFS), n.refusal); st != ok {
 			return st

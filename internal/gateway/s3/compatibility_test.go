@@ -80,6 +80,20 @@ func TestReadingParts(t *testing.T) {
 	f.want("200", "GET /b/k?partNumber=1", "")
 }
 
+func TestDefaultACLReplacesTheUmask(t *testing.T) {
+	f := setUp(t)
+	f.put("plain/k", "x")
+	f.mkdir("team", 0o777)
+	f.cluster.GrantByDefault(f.stat("team").ID, users["bob"].UID)
+	f.put("team/d/k", "x")
+	f.put("team/d/copy", "", "X-Amz-Copy-Source: b/plain/k")
+	for _, key := range []string{"team/d/k", "team/d/copy", "team/d/new"} {
+		f.as("bob").put(key, "y")
+	}
+	f.as("bob").want("AccessDenied", "PUT /b/plain/k", "y")
+	f.as("bob").want("AccessDenied", "PUT /b/plain/new", "y")
+}
+
 func TestCopyOntoItselfRenewsTheDate(t *testing.T) {
 	f := setUp(t)
 	f.put("k", "x", "X-Amz-Meta-A: b")

@@ -22,16 +22,13 @@ type copyResult struct {
 
 func copied(r record) copyResult { return copyResult{quoted(r.ETag), timestamp(r.Mtime), r.Checksum} }
 
-// withheld returns the mode bits that a copy of f, which is at the end of t, must not get. Clients rename by
-// copying, and that must not publish a private file.
-func (b bucket) withheld(f sharefs.File, t trail) (bits uint32) {
-	if f.Mode&syscall.S_IRGRP == 0 {
-		bits |= syscall.S_IRWXG
+// withheld returns the mode bits that a copy of f, which is at the end of t, must not get. In a public share, a
+// private directory makes its files private too.
+func (b bucket) withheld(f sharefs.File, t trail) uint32 {
+	if b.Public && slices.ContainsFunc(t, func(dir sharefs.File) bool { return dir.Mode&syscall.S_IXOTH == 0 }) {
+		return f.Withheld() | syscall.S_IRWXO
 	}
-	if f.Mode&syscall.S_IROTH == 0 || b.Public && slices.ContainsFunc(t, func(dir sharefs.File) bool { return dir.Mode&syscall.S_IXOTH == 0 }) {
-		bits |= syscall.S_IRWXO
-	}
-	return bits
+	return f.Withheld()
 }
 
 // openSource opens the object in x-amz-copy-source and checks the request's conditions on it.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"net/http"
 	"strings"
-	"syscall"
 	"unicode/utf8"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -148,14 +147,6 @@ func (b bucket) find(ctx context.Context, k key) (sharefs.File, trail, error) {
 	return f, t, err
 }
 
-// modeIn returns the permissions of a new directory in dir. Those of a file lack the execute bits.
-func modeIn(dir sharefs.File) uint32 {
-	if dir.Mode&syscall.S_ISGID != 0 && dir.Mode&syscall.S_IWGRP != 0 { // a group works here together
-		return 0o775
-	}
-	return 0o755
-}
-
 // makeDirs returns the trail of names, and creates what is missing as implied directories.
 // After an error the trail leads as far as it got.
 func (b bucket) makeDirs(ctx context.Context, names []string) (trail, error) {
@@ -163,7 +154,7 @@ func (b bucket) makeDirs(ctx context.Context, names []string) (trail, error) {
 	for err == nil && len(t) <= len(names) {
 		var dir sharefs.File
 		name := names[len(t)-1]
-		if dir, err = b.view.Mkdir(ctx, t.last().ID, name, modeIn(t.last())); err == nil {
+		if dir, err = b.view.Mkdir(ctx, t.last().ID, name, sharefs.DirMode); err == nil {
 			err = b.view.SetXattr(ctx, dir.ID, recordName, implied(dir).encode())
 		} else if errs.Has(err, errs.Exists) {
 			if dir, err = b.view.Lookup(ctx, t.last().ID, name); err == nil && !dir.IsDir() {

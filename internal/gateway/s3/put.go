@@ -6,20 +6,16 @@ import (
 	"encoding/hex"
 	"hash"
 	"net/http"
+	"strconv"
 	"strings"
 	"sync"
 
 	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/vfs"
 	"github.com/unum-os/unum/internal/gateway/httpfs"
 	"github.com/unum-os/unum/internal/gateway/sharefs"
-)
-
-// The bits that View.Access returns.
-const (
-	maySearch = 1 << iota
-	mayWrite
 )
 
 // draft is a file that is being written and has no name yet.
@@ -32,7 +28,7 @@ type draft struct {
 }
 
 func (b bucket) newDraft(ctx context.Context, dir sharefs.File, algorithm string, withheld uint32) (*draft, error) {
-	upload, err := b.view.NewUpload(ctx, dir.ID, modeIn(dir)&^0o111&^withheld)
+	upload, err := b.view.NewUpload(ctx, dir.ID, sharefs.FileMode&^withheld)
 	if err != nil {
 		return nil, err
 	}
@@ -87,25 +83,13 @@ func (c *call) mayReplace(ctx context.Context, old *sharefs.File) error {
 		return errNoSuchKey
 	case old == nil:
 		return nil
-	case old.IsDir():
-		return conflict(c.key.text, "is a directory")
-	case !old.IsRegular():
-		return conflict(c.key.text, "is a symbolic link or a special file")
 	}
-	if err := c.bucket.require(ctx, *old, mayWrite, "the file"); err != nil || !c.conditional() {
-		return err
+	if err := c.bucket.view.MayOverwrite(ctx, *old); err != nil || !c.conditional() {
+		return errs.Wrap(err, "replace", strconv.Quote(c.key.text))
 	}
 	o, err := c.bucket.describe(ctx, *old)
 	if err == nil && o.evaluate(c.header, "") != http.StatusOK {
 		return errPrecondition
-	}
-	return err
-}
-
-func (b bucket) require(ctx context.Context, f sharefs.File, want uint32, what string) error {
-	has, err := b.view.Access(ctx, f.ID)
-	if err == nil && has&want != want {
-		return refuse(http.StatusForbidden, "AccessDenied", "The key's user may not write to %s.", what)
 	}
 	return err
 }
@@ -125,8 +109,8 @@ func (c *call) checkTarget(ctx context.Context) (dir sharefs.File, err error) {
 			return err
 		}
 		dir = t.last()
-		if err := c.bucket.require(ctx, dir, mayWrite|maySearch, "the directory"); err != nil {
-			return err
+		if err := c.bucket.view.Require(ctx, dir.ID, meta.MayWrite|meta.MayExec); err != nil {
+			return errs.Wrap(err, "write to the directory of", strconv.Quote(c.key.text))
 		}
 		switch next, err := c.bucket.view.Lookup(ctx, dir.ID, c.key.names[len(t)-1]); {
 		case err != nil && !gone(err):

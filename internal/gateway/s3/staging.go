@@ -68,7 +68,7 @@ func (u upload) owner() *owner {
 
 // openStaging returns errNoSuchUpload if the share has no staging directory and create is false.
 func openStaging(ctx context.Context, e *share.Export, create bool) (staging, error) {
-	s := staging{bucket: bucket{e, e.FS.As(inproc.Who{})}}
+	s := staging{bucket: bucket{e, e.FS.As(inproc.Who{}).WithUmask(sharefs.UsualUmask)}}
 	t, err := s.descend(ctx, nil)
 	if err != nil {
 		return s, err

@@ -35,13 +35,13 @@ func (s *Share) Accepts(id Identity) bool {
 	return len(id.Shares) == 0 || slices.Contains(id.Shares, s.Name)
 }
 
-// View returns the files as an identity sees them. An anonymous one sees no snapshots, which keep files that
-// have since been removed or made private.
+// View returns the files as an identity sees them through S3 or WebDAV. An anonymous one sees no snapshots, which keep
+// files that have since been removed or made private.
 func (e *Export) View(id Identity) *sharefs.View {
 	fs := *e.FS
 	fs.ReadOnly = fs.ReadOnly || id.ReadOnly
 	fs.Snapshots = fs.Snapshots && !id.Anonymous
-	return fs.As(id.Who)
+	return fs.As(id.Who).WithUmask(sharefs.UsualUmask)
 }
 
 // Use is what an S3 or WebDAV request needs of a share for as long as it runs.

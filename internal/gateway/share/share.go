@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/fs/inproc"
 	"github.com/unum-os/unum/internal/gateway/sharefs"
 )
@@ -68,5 +69,7 @@ type Endpoint struct {
 	User func(uid, gid uint32, groups []uint32) inproc.Who
 	// Patience returns the cluster's patience. It does no I/O.
 	Patience func() time.Duration
-	Log      *slog.Logger
+	// Version returns the cluster's version. It does no I/O.
+	Version func() clusterversion.Version
+	Log     *slog.Logger
 }

@@ -1,6 +1,6 @@
 // Package sharefs is the view of a directory tree that the network gateways and the console use. It checks a
 // user's permissions as the kernel would, and confines the user to the tree. It reaches the files through package
-// inproc, never through the mount.
+// inproc, never through the mount. Each rule about files is here, once for all protocols.
 //
 // # Terms
 //

@@ -72,7 +72,7 @@ func (v *View) mayClear(ctx context.Context, s slot) error {
 	case s.file.ID.Snapshot != 0:
 		return errReadOnly
 	}
-	return v.mayDelete(ctx, s.dir, *s.file)
+	return v.MayDelete(ctx, s.dir, *s.file)
 }
 
 // mayReplace checks that the user may create the slot's name, or give it to another file.
@@ -88,7 +88,7 @@ func (v *View) fill(ctx context.Context, s slot, kind, mode uint32, target strin
 	if err := v.mayFill(ctx, s); err != nil {
 		return File{}, err
 	}
-	a, err := v.files.Add(ctx, s.dir.ID.Inode, s.name, kind|v.who.NewMode(&s.dir.Attr, mode), target)
+	a, err := v.creator(s.dir).Add(ctx, s.dir.ID.Inode, s.name, kind|v.who.NewMode(&s.dir.Attr, mode), target)
 	return liveFile(a), stale(err)
 }
 
@@ -101,7 +101,7 @@ func (v *View) add(ctx context.Context, dir ID, name string, kind, mode uint32, 
 }
 
 // Create creates a regular file. Unless exclusive is set, it returns an existing file of any type but directory,
-// whose permissions Open checks. The caller has applied any umask.
+// whose permissions Open checks.
 func (v *View) Create(ctx context.Context, dir ID, name string, mode uint32, exclusive bool) (f File, created bool, err error) {
 	err = retry(ctx, func() error {
 		s, err := v.findSlot(ctx, dir, name)

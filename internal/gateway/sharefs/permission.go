@@ -78,6 +78,20 @@ func (v *View) Access(ctx context.Context, id ID) (rwx uint32, err error) {
 	return rwx, nil
 }
 
+// Require refuses a user who lacks any of the permissions want, which are bits like those of Access.
+func (v *View) Require(ctx context.Context, id ID, want uint32) error {
+	f, err := v.Stat(ctx, id)
+	if err != nil {
+		return err
+	} else if want&meta.MayWrite != 0 && v.readOnly(id) {
+		return errReadOnly
+	}
+	return v.permits(ctx, f, want)
+}
+
+// Owns reports whether the user has the rights of a file's owner.
+func (v *View) Owns(f File) bool { return v.who.Owns(&f.Attr) }
+
 // openDir returns a directory of the share on which the user has the permissions want.
 func (v *View) openDir(ctx context.Context, id ID, want uint32) (File, error) {
 	dir, err := v.Stat(ctx, id)
@@ -98,8 +112,11 @@ func (v *View) mayCreate(ctx context.Context, dir File, name string) error {
 	return v.permits(ctx, dir, meta.MayWrite|meta.MayExec)
 }
 
-// mayDelete checks that the user may remove or replace a name of a file.
-func (v *View) mayDelete(ctx context.Context, dir, f File) error {
+// MayDelete checks that the user may remove or replace a name of a file.
+func (v *View) MayDelete(ctx context.Context, dir, f File) error {
+	if v.readOnly(dir.ID) {
+		return errReadOnly
+	}
 	if err := v.permits(ctx, dir, meta.MayWrite|meta.MayExec); err != nil {
 		return err
 	}

@@ -93,11 +93,13 @@ func (s *Service) Open(o Options) *FS { return &FS{service: s, Options: o} }
 type View struct {
 	fs      *FS
 	who     inproc.Who
-	files   *inproc.Tree // acts as who
-	changed atomic.Int64 // the clock.Instant before its first change, or 0
+	files   *inproc.Tree  // acts as who
+	umask   Umask         // may be nil
+	changed *atomic.Int64 // the clock.Instant before its first change, or 0
 }
 
-// As returns a user's view. It does no I/O.
+// As returns a user's view, without a umask. It does no I/O.
 func (fs *FS) As(who inproc.Who) *View {
-	return &View{fs: fs, who: who, files: fs.service.cfg.Files.As(vfs.Request{Uid: who.UID, Gid: who.GID, Groups: who.Groups})}
+	return &View{fs: fs, who: who, changed: new(atomic.Int64),
+		files: fs.service.cfg.Files.As(vfs.Request{Uid: who.UID, Gid: who.GID, Groups: who.Groups})}
 }

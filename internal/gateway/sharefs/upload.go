@@ -35,7 +35,7 @@ func (v *View) NewUpload(ctx context.Context, dir ID, mode uint32) (*Upload, err
 	if err != nil {
 		return nil, err
 	}
-	file, err := v.files.Tmpfile(ctx, d.ID.Inode, v.who.NewMode(&d.Attr, mode))
+	file, err := v.creator(d).Tmpfile(ctx, d.ID.Inode, v.who.NewMode(&d.Attr, mode))
 	if err != nil {
 		return nil, stale(err)
 	}

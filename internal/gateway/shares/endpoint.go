@@ -30,7 +30,7 @@ func (s *Service) serveEndpoint(ctx context.Context, at netip.Addr) {
 	for _, p := range s.ports {
 		ep := share.Endpoint{
 			Domain: domain(s.cfg.Self, at), Files: s.cfg.Files, Key: s.identify, User: s.complete, Patience: s.cfg.Catalog.Patience, Log: p.log,
-			Confirm: s.confirm, Hosts: s.cfg.Certs.Names,
+			Confirm: s.confirm, Version: s.cfg.Catalog.Version, Hosts: s.cfg.Certs.Names,
 			Exports: func() []*share.Export { return s.table.Load().exports[at] },
 		}
 		if at.IsValid() {

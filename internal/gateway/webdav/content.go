@@ -69,7 +69,7 @@ func (q *request) put() error {
 	if _, err := q.mayPut(e.file); err != nil && !q.gone(e.file) { // before the client sends the body
 		return err
 	}
-	up, err := q.view.NewUpload(q.ctx, e.dir.ID, newMode(e.dir, 0o666))
+	up, err := q.view.NewUpload(q.ctx, e.dir.ID, sharefs.FileMode)
 	if err != nil {
 		return err
 	}
@@ -108,10 +108,8 @@ func (q *request) mayPut(old *sharefs.File) (lockTable, error) {
 		return q.admit(nil, withName)
 	case old.IsDir():
 		return nil, refuse(http.StatusMethodNotAllowed, "a directory has that name")
-	case !old.IsRegular():
-		return nil, refuse(http.StatusConflict, "a symbolic link or a special file has that name")
 	}
-	if err := q.mayWrite(*old); err != nil {
+	if err := q.view.MayOverwrite(q.ctx, *old); err != nil {
 		return nil, err
 	}
 	return q.admit(old, contentOnly)

@@ -112,9 +112,9 @@ func (q *request) patchProperties(f sharefs.File, patches []dav.Proppatch) ([]da
 				ns, ok := parseTime(string(p.InnerXML))
 				if mtime = &ns; !ok {
 					refused[p.XMLName] = http.StatusConflict
-				} else if !q.isOwner(f) && time.Unix(0, ns).Unix() == time.Unix(0, f.Mtime).Unix() {
+				} else if !q.view.Owns(f) && time.Unix(0, ns).Unix() == time.Unix(0, f.Mtime).Unix() {
 					mtime = nil // Windows repeats it beside other properties
-				} else if !q.isOwner(f) && !isPresent(ns) {
+				} else if !q.view.Owns(f) && !isPresent(ns) {
 					refused[p.XMLName] = http.StatusForbidden
 				}
 				if p.XMLName == ownCloudMtime {

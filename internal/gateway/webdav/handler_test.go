@@ -63,6 +63,27 @@ func TestAccess(t *testing.T) {
 	r.ben.want(403, "PROPFIND", "/s/d", "", "Depth: 1")
 }
 
+func TestDefaultACLReplacesTheUmask(t *testing.T) {
+	r := newRig(t)
+	r.ana.want(201, "MKCOL", "/s/plain", "")
+	r.ana.want(201, "PUT", "/s/plain/f", "x")
+	r.ana.want(201, "PUT", "/s/plain/private", "x")
+	r.chmod("plain/private", 0o700)
+	r.cluster.GrantByDefault(r.root, users["ben"].UID)
+	r.ana.want(201, "MKCOL", "/s/d", "")
+	r.ana.want(201, "PUT", "/s/d/f", "x")
+	r.ana.want(201, "COPY", "/s/plain", "", "Destination: /s/copy")
+	for _, dir := range []string{"/s/d", "/s/copy"} {
+		r.ben.want(204, "PUT", dir+"/f", "y")
+		r.ben.want(201, "PUT", dir+"/new", "y")
+	}
+	if mode := permissions(r.file("copy/private")); mode != 0o700 {
+		t.Errorf("the copy of a private program has mode %#o", mode)
+	}
+	r.ben.want(403, "PUT", "/s/plain/f", "y")
+	r.ben.want(403, "PUT", "/s/plain/new", "y")
+}
+
 func TestNames(t *testing.T) {
 	r := newRig(t)
 	names := []string{"\n", " #?%41+", "<script>&'\".html", "a..b", "\xff\xfe"}

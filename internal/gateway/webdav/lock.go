@@ -11,6 +11,7 @@ import (
 	"net/url"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 	"uuid"
 
@@ -105,7 +106,7 @@ func (q *request) expiry() int64 {
 // lockTarget returns what the caller may lock at the request's path. It creates an empty file if there is nothing.
 func (q *request) lockTarget() (f sharefs.File, created bool, err error) {
 	if f, err = q.resolve(q.path); err == nil {
-		if f.IsDir() && q.protects(f) {
+		if f.IsDir() && f.Mode&syscall.S_ISVTX != 0 && !q.view.Owns(f) {
 			return f, false, refuse(http.StatusForbidden, "only its owner may lock a sticky directory")
 		}
 		if err := q.mayWrite(f); err != nil {
@@ -123,7 +124,7 @@ func (q *request) lockTarget() (f sharefs.File, created bool, err error) {
 	if _, err := q.admit(nil, withName); err != nil {
 		return f, false, err
 	}
-	if f, created, err = q.view.Create(q.ctx, e.dir.ID, e.name, newMode(e.dir, 0o666), false); err != nil {
+	if f, created, err = q.view.Create(q.ctx, e.dir.ID, e.name, sharefs.FileMode, false); err != nil {
 		return f, false, err
 	}
 	return f, created, cmp.Or(q.mayWrite(f), q.view.Sync(q.ctx, f.ID))

@@ -31,7 +31,7 @@ func (q *request) mkcol() error {
 	if _, err := q.admit(nil, withName); err != nil {
 		return err
 	}
-	f, err := q.view.Mkdir(q.ctx, e.dir.ID, e.name, newMode(e.dir, 0o777))
+	f, err := q.view.Mkdir(q.ctx, e.dir.ID, e.name, sharefs.DirMode)
 	if errs.Has(err, errs.Exists) {
 		return exists
 	} else if err != nil {

@@ -139,7 +139,7 @@ func (q *request) repin(l *lock, f sharefs.File) error {
 	file, err := q.openLocked(f, true, never)
 	if err == nil {
 		q.store.keep(&pin{lock: *l, file: file})
-	} else if err != errLocked && err != errNotWritable {
+	} else if err != errLocked && statusOf(err) != http.StatusForbidden {
 		return err
 	}
 	return nil

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/gateway/sharefs"
 )
 
@@ -118,31 +119,8 @@ func (q *request) locateForRemoval(p resourcePath) (entry, error) {
 	return e, err
 }
 
-var errNotWritable = refuse(http.StatusForbidden, "permission denied")
-
 // mayWrite refuses a caller without write permission.
-func (q *request) mayWrite(f sharefs.File) error {
-	rwx, err := q.view.Access(q.ctx, f.ID)
-	if err == nil && rwx&unix.W_OK == 0 {
-		return errNotWritable
-	}
-	return err
-}
-
-// protects reports whether dir is sticky and another user's.
-func (q *request) protects(dir sharefs.File) bool {
-	return dir.Mode&unix.S_ISVTX != 0 && !q.isOwner(dir)
-}
-
-func (q *request) isOwner(f sharefs.File) bool { return q.who.UID == 0 || q.who.Is(f.Uid) }
-
-// newMode applies the umask for a new entry of dir: 002 in a group's shared directory, and else 022.
-func newMode(dir sharefs.File, mode uint32) uint32 {
-	if shared := uint32(unix.S_ISGID | unix.S_IWGRP); dir.Mode&shared == shared {
-		return mode &^ 0o002
-	}
-	return mode &^ 0o022
-}
+func (q *request) mayWrite(f sharefs.File) error { return q.view.Require(q.ctx, f.ID, meta.MayWrite) }
 
 func permissions(f sharefs.File) uint32 { return f.Mode & uint32(fs.ModePerm) }
 

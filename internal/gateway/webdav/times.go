@@ -57,7 +57,7 @@ func (q *request) setMtime(f sharefs.File, ns *int64) error {
 		return nil
 	}
 	var now uint32
-	if !q.isOwner(f) {
+	if !q.view.Owns(f) {
 		now = meta.SetMtime
 	}
 	if _, err := q.view.SetAttr(q.ctx, f.ID, vfs.SetAttr{Mask: meta.SetMtime, Mtime: *ns}, now); err != nil {

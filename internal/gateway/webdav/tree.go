@@ -47,10 +47,7 @@ func (q *request) each(e entry, depth int, visit func(entry) error) error {
 // removable finds the usual reasons why removeTree would stop halfway: an entry that the caller may not remove,
 // a file that a program has locked, and another volume.
 func (q *request) removable(e entry, locks lockTable, depth int) error {
-	err := q.mayWrite(e.dir)
-	if err == nil && q.protects(e.dir) && !q.isOwner(*e.file) {
-		err = errNotWritable
-	}
+	err := q.view.MayDelete(q.ctx, e.dir, *e.file)
 	if err == nil && depth > 0 { // a single file is guarded when it is removed
 		var guards guards
 		err = guards.add(q, e.path, *e.file, locks)
@@ -103,7 +100,7 @@ func (q *request) copyTree(f sharefs.File, to entry, deep bool, depth int) (*sha
 	case !f.IsDir():
 		return nil, refuse(http.StatusForbidden, "cannot copy the special file %q", to.name)
 	}
-	if copied, err = q.view.Mkdir(q.ctx, to.dir.ID, to.name, newMode(to.dir, permissions(f)|0o700)); err != nil {
+	if copied, err = q.view.Mkdir(q.ctx, to.dir.ID, to.name, sharefs.DirMode&^f.Withheld()); err != nil {
 		return nil, err
 	}
 	err = q.copyProperties(f.ID, func(ctx context.Context, name string, value []byte) error {
@@ -130,7 +127,7 @@ func (q *request) copyFile(f sharefs.File, to entry) (copied sharefs.File, err e
 	if f, err = open.Stat(q.ctx); err != nil {
 		return copied, err
 	}
-	up, err := q.view.NewUpload(q.ctx, to.dir.ID, newMode(to.dir, permissions(f)|0o200))
+	up, err := q.view.NewUpload(q.ctx, to.dir.ID, (sharefs.FileMode|f.Mode&0o111)&^f.Withheld())
 	if err != nil {
 		return copied, err
 	}
