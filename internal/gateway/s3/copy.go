@@ -2,7 +2,6 @@ package s3
 
 import (
 	"context"
-	"errors"
 	"net/http"
 	"net/url"
 	"slices"
@@ -69,9 +68,9 @@ func (c *call) copyObject(ctx context.Context) error {
 	}
 	defer s.close()
 	headers, replace := s.Headers, c.header.Get("X-Amz-Metadata-Directive") == "REPLACE"
-	if own, err := c.copiesOntoItself(ctx, s); err != nil {
+	if c.ontoItself, err = c.copiesOntoItself(ctx, s); err != nil {
 		return err
-	} else if own && !replace && (algorithm == "" || algorithm == s.Checksum.Algorithm) {
+	} else if c.ontoItself && !replace && (algorithm == "" || algorithm == s.Checksum.Algorithm) {
 		return refuse(http.StatusBadRequest, "InvalidRequest",
 			"The source and the destination are the same object. To change its metadata or date, send x-amz-metadata-directive: REPLACE.")
 	}
@@ -96,59 +95,10 @@ func (c *call) copyObject(ctx context.Context) error {
 	return c.reply("CopyObjectResult", result)
 }
 
-// copiesOntoItself reports whether the request's key is the source's own name. A client moves an object by copying it and
-// deleting the source, so such a copy must change the object. Between two buckets it is refused whatever it changes.
-func (c *call) copiesOntoItself(ctx context.Context, s source) (bool, error) {
-	target, t, err := c.bucket.find(ctx, c.key)
-	switch {
-	case errors.Is(err, errNoSuchKey):
-		return false, nil
-	case err != nil:
-		return false, err
-	case target.ID != s.file.ID:
-		return false, nil
-	case !target.IsDir() && (t.last().ID != s.trail.last().ID || c.key.name() != s.key.name()): // another hard link
-		return false, nil
-	case s.bucket != c.bucket.Name:
-		return false, refuse(http.StatusBadRequest, "InvalidRequest", "The source and the destination are the same file, which both buckets show.")
-	}
-	return true, nil
-}
-
-// checkUploadOntoItself refuses a multipart upload that has only copied its own object, and adds no metadata to it.
-func (c *call) checkUploadOntoItself(ctx context.Context, parts []object, headers map[string]string) error {
-	if strings.HasPrefix(c.r.UserAgent(), "s3fs/") { // it repeats a chmod in this way, and the kernel passes it no rename onto itself
-		return nil
-	}
-	var size uint64
-	for _, part := range parts {
-		if size += part.Size; part.OwnEnd != size || size == 0 {
-			return nil
-		}
-	}
-	s, err := c.bucket.open(ctx, c.key)
-	if errors.Is(err, errNoSuchKey) {
-		return nil
-	} else if err != nil {
-		return err
-	}
-	s.close()
-	if s.Size != size {
-		return nil
-	}
-	shown := c.objectHeader(s.object) // clients send back what HEAD has shown them, which includes a default type
-	for name, value := range headers {
-		if value != s.Headers[name] && value != shown.Get(name) {
-			return nil
-		}
-	}
-	return refuse(http.StatusBadRequest, "InvalidRequest", "The upload copies the object onto itself, and sets no new metadata.")
-}
-
 // replaceHeaders copies an object onto itself, which is how clients change its metadata or renew its date.
 // It leaves the content alone.
 func (c *call) replaceHeaders(ctx context.Context, o object, headers map[string]string) (result copyResult, err error) {
-	o.Headers = headers
+	o.Headers, o.OwnCopy = headers, c.ownCopyTime()
 	if o, err = c.bucket.touch(ctx, o); err != nil {
 		return result, err
 	}

@@ -13,8 +13,12 @@ const maxDeletes = 1000
 
 // remove deletes a key, which need not exist. It returns the trail to sync, also for a missing key:
 // an earlier attempt may have removed it and failed to sync.
-func (b bucket) remove(ctx context.Context, k key) (trail, error) {
+func (c *call) remove(ctx context.Context, k key) (trail, error) {
+	b := c.bucket
 	f, t, err := b.find(ctx, k)
+	if err == nil {
+		err = c.checkNotMovedOntoItself(ctx, f)
+	}
 	switch {
 	case err != nil:
 	case k.text == rootKey:
@@ -45,7 +49,7 @@ func (b bucket) unmark(ctx context.Context, dir sharefs.File) error {
 }
 
 func (c *call) deleteObject(ctx context.Context) error {
-	t, err := c.bucket.remove(ctx, c.key)
+	t, err := c.remove(ctx, c.key)
 	if err == nil {
 		err = c.bucket.sync(ctx, t)
 	}
@@ -93,7 +97,7 @@ func (c *call) deleteObjects(ctx context.Context) error {
 		} else if err == nil && !isCurrent(o.VersionId) {
 			err = unsupported("Versions are not supported.")
 		} else if err == nil {
-			t, err = c.bucket.remove(ctx, k)
+			t, err = c.remove(ctx, k)
 		}
 		if err != nil {
 			e := c.translate(err)

@@ -44,6 +44,8 @@ type call struct {
 	header    http.Header // with the x-amz parameters of the query, where presigned URLs carry them
 	bucket    bucket
 	key       key
+
+	ontoItself bool // the request copies its own object
 }
 
 // bucket is a share as one user sees it.

@@ -147,8 +147,12 @@ func TestListingOfOddNames(t *testing.T) {
 	if got := f.list("").Contents[0]; got.ETag != md5ETag("x") || got.Size != 1 || got.Owner.ID != "1001" {
 		t.Errorf("entry %+v", got)
 	}
-	for _, prefix := range []string{"../", "link/", "//", "none/", strings.Repeat("x", 300), "%00&encoding-type=url"} {
+	for _, prefix := range []string{"../", "//", "none/", strings.Repeat("x", 300), "%00&encoding-type=url"} {
 		f.keysAre("prefix=" + prefix)
+	}
+	f.keysAre("prefix=link")
+	for _, prefix := range []string{"link/", "link/sub/k"} { // an empty listing would make a client empty its mirror
+		f.want("KeyConflict", "GET /b?prefix="+prefix, "")
 	}
 	for name, escaped := range map[string]string{"z\xff": "z%FF", "z\x01": "z%01"} {
 		f.write(name, "odd")

@@ -250,10 +250,10 @@ func TestCopy(t *testing.T) {
 }
 
 const goldenRecord = `{"size":3,"mtime":4,"sealed":5,"etag":"d41d8cd98f00b204e9800998ecf8427e-2","checksum":{"algorithm":"CRC32","value":"AAAAAA==-2"},` +
-	`"headers":{"content-type":"text/plain"},"upload":"id","partSize":6,"withheld":7,"ownEnd":8,"implied":"755 1:2"}`
+	`"headers":{"content-type":"text/plain"},"upload":"id","partSize":6,"withheld":7,"ownEnd":8,"implied":"755 1:2","ownCopy":9}`
 
 func TestRecordFormat(t *testing.T) {
-	want := record{3, 4, 5, emptyMD5 + "-2", checksum{"CRC32", "AAAAAA==-2"}, map[string]string{"content-type": "text/plain"}, "id", 6, 7, 8, "755 1:2"}
+	want := record{3, 4, 5, emptyMD5 + "-2", checksum{"CRC32", "AAAAAA==-2"}, map[string]string{"content-type": "text/plain"}, "id", 6, 7, 8, "755 1:2", 9}
 	if got := decodeRecord([]byte(goldenRecord)); !reflect.DeepEqual(got, want) || string(want.encode()) != goldenRecord {
 		t.Errorf("decoded %+v, encoded %s", got, want.encode())
 	}

@@ -143,6 +143,7 @@ func (c *call) newObject(ctx context.Context, algorithm, acl string, withheld ui
 
 // publish gives a draft the request's key, atomically and durably. Only now does it create missing directories.
 func (c *call) publish(ctx context.Context, d *draft, r record) error {
+	r.OwnCopy = c.ownCopyTime()
 	if err := d.finish(ctx, r); err != nil {
 		return err
 	}
@@ -169,6 +170,7 @@ func (c *call) publish(ctx context.Context, d *draft, r record) error {
 		c.bucket.prune(ctx, t, c.key.names)
 		return err
 	}
+	r.OwnCopy = c.ownCopyTime() // a large file takes long to flush
 	c.bucket.seal(ctx, file, r) // if this fails, the record is still tied to size and mtime
 	return nil
 }
@@ -237,7 +239,7 @@ func (c *call) putDirectory(ctx context.Context, headers map[string]string) erro
 	return retry(func() error {
 		t, err := c.bucket.makeDirs(ctx, c.key.names)
 		if err == nil {
-			err = c.bucket.view.SetXattr(ctx, t.last().ID, recordName, record{ETag: emptyMD5, Headers: headers}.encode())
+			err = c.bucket.view.SetXattr(ctx, t.last().ID, recordName, record{ETag: emptyMD5, Headers: headers, OwnCopy: c.ownCopyTime()}.encode())
 		}
 		if err == nil {
 			_, err = c.bucket.view.SetAttr(ctx, t.last().ID, vfs.SetAttr{}, meta.SetMtime)

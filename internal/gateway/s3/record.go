@@ -49,6 +49,7 @@ type record struct {
 	Withheld uint32            `json:"withheld,omitempty"` // of a copied part; see bucket.withheld
 	OwnEnd   uint64            `json:"ownEnd,omitempty"`   // of a part copied from its upload's own key: where it ended there
 	Implied  string            `json:"implied,omitempty"`  // an implied directory's original mode and owner
+	OwnCopy  int64             `json:"ownCopy,omitempty"`  // when a client that may be moving the object copied it onto itself
 }
 
 // implied returns the record that makes dir an implied directory, for as long as its mode and owner stay.

@@ -62,7 +62,9 @@ func (p *page) fill(ctx context.Context) error {
 		}
 	}
 	t, err := p.bucket.descend(ctx, k.names)
-	if err != nil || len(t) <= len(k.names) || p.limit == 0 {
+	if err == nil && len(t) <= len(k.names) {
+		return p.refuseLink(ctx, k)
+	} else if err != nil || p.limit == 0 {
 		return err
 	}
 	err = p.visitDir(ctx, path, t.last())
@@ -78,6 +80,18 @@ func (p *page) fill(ctx context.Context) error {
 	}
 	err = readers.Wait()
 	p.objects = slices.DeleteFunc(p.objects, func(e entry) bool { return e.key == "" })
+	return err
+}
+
+// refuseLink refuses to list a path that is no directory if it leads through a symbolic link. The user expects the
+// files of the link's target, and a client that mirrors them would delete its copies.
+func (p *page) refuseLink(ctx context.Context, k key) error {
+	_, err := p.bucket.view.Reach(ctx, k.names)
+	if link, ok := errors.AsType[*sharefs.LinkError](err); ok {
+		return conflict(strings.Join(link.Names, "/"), "is a symbolic link, which S3 does not follow. List its target")
+	} else if gone(err) || errs.Has(err, errs.NotDir) {
+		return nil
+	}
 	return err
 }
 
@@ -177,14 +191,13 @@ func (p *page) visitChildren(ctx context.Context, path string, dir sharefs.ID) e
 	}
 	err := p.eachChild(ctx, path, dir, func(c child) error {
 		switch err := visitBefore(c.name, false); {
-		case err != nil || c.name == stagingName || p.publicOnly && !worldReadable(c.file):
+		case err != nil || c.name == stagingName || !c.file.Transferable() || p.publicOnly && !worldReadable(c.file):
 			return err
 		case c.file.IsDir():
 			waiting = append(waiting, c)
-		case c.file.IsRegular():
-			return p.addObject(entry{path + c.name, dir, object{file: c.file}})
+			return nil
 		}
-		return nil
+		return p.addObject(entry{path + c.name, dir, object{file: c.file}})
 	})
 	if err != nil {
 		return err

@@ -25,7 +25,7 @@ func (q *request) get() error {
 
 // send answers GET or HEAD. It has sent nothing if it fails.
 func (q *request) send() error {
-	f, err := q.resolve(q.path)
+	f, err := q.follow(q.path)
 	if err != nil {
 		return err
 	}

@@ -13,6 +13,7 @@
 //
 //   - Every change is durable before its status is sent.
 //   - New content gets its name only when it is complete, and a target is deleted only after it has been replaced.
+//   - Listings omit symbolic links, and only downloads follow them.
 //   - A response that cannot be completed is broken off, so that it does not look complete.
 //   - Only the lock table is accessed with more than the caller's permissions. A guard needs none on its file.
 //

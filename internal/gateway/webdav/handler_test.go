@@ -110,7 +110,7 @@ func TestSymbolicLinks(t *testing.T) {
 	for name, target := range map[string]string{"in": "d", "file": "d/f", "out": "..", "absolute": "/", "dangling": "none", "loop": "loop"} {
 		r.symlink(name, target)
 	}
-	r.ana.lists("/s/", "d/", "file", "in/")
+	r.ana.lists("/s/", "d/")
 	r.ana.has("/s/in/f", "text")
 	r.ana.want(403, "PUT", "/s/out/f", "")
 	r.ana.want(403, "PROPFIND", "/s/absolute", "", "Depth: 1")
@@ -121,22 +121,49 @@ func TestSymbolicLinks(t *testing.T) {
 	r.ana.has("/s/d/f", "text")
 }
 
-// A client that synchronizes a tree removes a link that it lacks, and the entries of that link one by one.
-func TestNothingIsRemovedThroughALink(t *testing.T) {
+// A client deletes what it takes for a surplus copy, or for the source of a move whose destination is complete.
+func TestOnlyDownloadsFollowLinks(t *testing.T) {
 	r := newRig(t)
 	r.ana.want(201, "MKCOL", "/s/run", "")
 	r.ana.want(201, "MKCOL", "/s/run/sub", "")
+	r.ana.want(201, "PUT", "/s/run/sub/f", "text")
+	r.ana.want(201, "PUT", "/s/other", "other")
 	r.symlink("latest", "run")
 	r.symlink("here", ".")
 	r.symlink("result", "run/sub/f")
-	r.ana.want(201, "PUT", "/s/latest/sub/f", "text")
 	for _, path := range []string{"/s/latest/sub/f", "/s/latest/sub/", "/s/here/run", "/s/here/latest", "/s/latest", "/s/result"} {
+		r.ana.want(403, "PROPFIND", path, "", "Depth: 0")
 		r.ana.want(403, "DELETE", path, "")
-		r.ana.want(403, "MOVE", path, "", "Destination: /s/trash")
+		for _, method := range []string{"MOVE", "COPY"} {
+			r.ana.want(403, method, path, "", "Destination: /s/trash")
+			r.ana.want(403, method, "/s/other", "", "Destination: "+path)
+		}
 	}
-	r.ana.want(404, "DELETE", "/s/latest/none", "")
+	r.ana.want(403, "PUT", "/s/latest/sub/f", "new")
 	r.ana.has("/s/result", "text")
+	r.ana.has("/s/latest/sub/f", "text")
 	r.ana.want(204, "DELETE", "/s/run/sub/f", "")
+}
+
+func TestNothingUnseenIsDeleted(t *testing.T) {
+	r := newRig(t)
+	for _, dir := range []string{"links", "full", "empty"} {
+		r.ana.want(201, "MKCOL", "/s/"+dir, "")
+	}
+	r.ana.want(201, "PUT", "/s/full/f", "text")
+	r.ana.want(201, "PUT", "/s/file", "")
+	_, err := r.local.Symlink(t.Context(), r.file("links").ID, "link", "../full/f")
+	r.must(err)
+	r.ana.want(403, "DELETE", "/s/links", "")
+	r.ana.want(403, "MOVE", "/s/empty", "", "Destination: /s/links")
+	r.ana.want(403, "MOVE", "/s/file", "", "Destination: /s/full", "Overwrite: T")
+	r.ana.want(403, "COPY", "/s/file", "", "Destination: /s/full", "Overwrite: T")
+	r.ana.want(403, "MOVE", "/s/empty", "", "Destination: /s/full", "Overwrite: T", "User-Agent: davfs2/1.6.1 neon/0.32.5")
+	r.ana.has("/s/links/link", "text")
+
+	r.ana.want(201, "PUT", "/s/links/seen", "")
+	r.ana.want(204, "DELETE", "/s/links", "")
+	r.ana.has("/s/full/f", "text")
 }
 
 func TestPut(t *testing.T) {
@@ -310,7 +337,8 @@ func TestCopyMoveDelete(t *testing.T) {
 func TestRefusedRemovalKeepsTheTree(t *testing.T) {
 	r := newRig(t)
 	r.ana.want(201, "MKCOL", "/s/d", "")
-	for _, name := range []string{"d/a", "d/b", "source"} {
+	r.ana.want(201, "MKCOL", "/s/source", "")
+	for _, name := range []string{"d/a", "d/b"} {
 		r.ana.want(201, "PUT", "/s/"+name, "")
 	}
 	refused := func(c client, status int) {
@@ -318,7 +346,7 @@ func TestRefusedRemovalKeepsTheTree(t *testing.T) {
 		c.want(status, "DELETE", "/s/d", "")
 		c.want(status, "MOVE", "/s/source", "", "Destination: /s/d")
 		c.want(status, "COPY", "/s/source", "", "Destination: /s/d")
-		c.lists("/s/", "d/", "source")
+		c.lists("/s/", "d/", "source/")
 		c.lists("/s/d/", "a", "b")
 	}
 	program := r.fcntl("d/b")

@@ -140,7 +140,7 @@ func (q *request) refresh() error {
 	if l == nil {
 		return refuse(http.StatusPreconditionFailed, "the If header names no lock of yours on this path")
 	}
-	f, err := q.resolve(q.path[:len(l.Path)])
+	f, err := q.follow(q.path[:len(l.Path)])
 	if err != nil {
 		return err
 	}

@@ -176,7 +176,7 @@ func (q *request) destination(from entry, locks lockTable) (to entry, err error)
 	if err := q.authorize(locks, path, withName); err != nil {
 		return to, err
 	}
-	// Symbolic links give a file several paths, so only IDs can show an overlap.
+	// Hard links give a file several paths, so only IDs can show an overlap.
 	overlap, err := q.within(to.dir, from.file.ID)
 	if err == nil && !overlap && to.file != nil {
 		source := from.dir
@@ -195,8 +195,18 @@ func (q *request) destination(from entry, locks lockTable) (to entry, err error)
 		return to, nil
 	case overwrite == "F":
 		return to, errExists
+	case !to.file.Transferable():
+		return to, errUnlisted
+	case to.file.IsDir() && to.file.Size > 0 && !q.meansToReplaceTree(from):
+		return to, refuse(http.StatusForbidden, "the destination is a directory that is not empty")
 	}
 	return to, q.removable(to, locks, 0)
+}
+
+// meansToReplaceTree reports whether the client can be assumed to know that the request deletes a directory with its
+// content. Clients send Overwrite: T with every file, and davfs2 with every rename, which must fail in that case.
+func (q *request) meansToReplaceTree(from entry) bool {
+	return from.file.IsDir() && !strings.HasPrefix(q.UserAgent(), "davfs2/")
 }
 
 // within reports whether dir is ancestor or lies below it.

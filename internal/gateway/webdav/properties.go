@@ -52,24 +52,14 @@ func (q *request) propfind() error {
 	return lib.serve(q.w, q.Request, doc)
 }
 
-// list adds the entries of dir. A symbolic link appears as its target. Special files are left out, and so are
-// links that lead to nothing that the caller can reach within the share.
+// list adds the files and directories in dir.
 func (q *request) list(dir sharefs.File, lib *library) error {
 	return q.each(entry{path: q.path, file: &dir}, 0, func(e entry) error {
 		if len(lib.entries) == maxListing {
 			return refuse(http.StatusInsufficientStorage, "the directory has more than %d entries", maxListing)
 		}
-		f := *e.file
-		if f.IsSymlink() {
-			var err error
-			if f, err = q.resolve(e.path); err != nil && statusOf(err) < http.StatusInternalServerError {
-				return nil
-			} else if err != nil {
-				return err
-			}
-		}
-		if f.IsDir() || f.IsRegular() {
-			lib.add(e.name, f)
+		if e.file.Transferable() {
+			lib.add(e.name, *e.file)
 		}
 		return nil
 	})

@@ -1,6 +1,7 @@
 package webdav
 
 import (
+	"errors"
 	"fmt"
 	"io/fs"
 	"mime"
@@ -62,13 +63,26 @@ func (q *request) inShare(ref string) (resourcePath, error) {
 	return p[1:], nil
 }
 
-// resolve returns the file or directory at p. It follows symbolic links.
+// resolve returns the file or directory at p. It refuses a path with a symbolic link: a client that finds one file
+// under two paths takes it for two, and may delete one as a duplicate.
 func (q *request) resolve(p resourcePath) (sharefs.File, error) {
-	f, err := q.view.Walk(q.ctx, p.String())
+	f, err := q.view.Reach(q.ctx, p)
+	if link, ok := errors.AsType[*sharefs.LinkError](err); ok {
+		return f, refuse(http.StatusForbidden, "%s is a symbolic link; use the path of its target", q.urlPath(link.Names))
+	}
+	return asResource(f, err)
+}
+
+// follow is resolve that follows symbolic links. It is for requests that neither describe nor change a file.
+func (q *request) follow(p resourcePath) (sharefs.File, error) {
+	return asResource(q.view.Walk(q.ctx, p.String()))
+}
+
+func asResource(f sharefs.File, err error) (sharefs.File, error) {
 	switch {
 	case errs.Has(err, errs.NotDir):
 		return f, refuse(http.StatusNotFound, "a part of the path is not a directory")
-	case err == nil && !f.IsDir() && !f.IsRegular():
+	case err == nil && !f.Transferable():
 		return f, refuse(http.StatusForbidden, "it is neither a file nor a directory")
 	}
 	return f, err
@@ -101,23 +115,21 @@ func (q *request) locate(p resourcePath) (e entry, err error) {
 	return e, err
 }
 
-// locateForRemoval is locate for an entry that DELETE or MOVE takes away. It refuses a symbolic link, and a path through one.
-// A client takes the link for a surplus copy of its target, and could not make it again.
+// locateForRemoval is locate for an entry that DELETE or MOVE takes away.
 func (q *request) locateForRemoval(p resourcePath) (entry, error) {
 	e, err := q.locate(p)
 	if err == nil && e.file == nil || err != nil && statusOf(err) == http.StatusConflict {
 		return e, refuse(http.StatusNotFound, "no such file or directory")
 	} else if err != nil {
 		return e, err
-	} else if e.file.IsSymlink() {
-		return e, refuse(http.StatusForbidden, "it is a symbolic link; remove or move it in /unum")
+	} else if !e.file.Transferable() {
+		return e, errUnlisted
 	}
-	_, direct, err := q.view.Resolve(q.ctx, p.parent().String())
-	if err == nil && !slices.Equal(resourcePath(direct), p.parent()) {
-		err = refuse(http.StatusForbidden, "the path leads through a symbolic link; use %s", q.urlPath(resourcePath(direct).child(e.name)))
-	}
-	return e, err
+	return e, nil
 }
+
+// errUnlisted protects what a client can neither see nor make again.
+var errUnlisted = refuse(http.StatusForbidden, "a symbolic link or a special file has that name; remove or move it in /unum")
 
 // mayWrite refuses a caller without write permission.
 func (q *request) mayWrite(f sharefs.File) error { return q.view.Require(q.ctx, f.ID, meta.MayWrite) }

@@ -45,7 +45,7 @@ func (q *request) each(e entry, depth int, visit func(entry) error) error {
 }
 
 // removable finds the usual reasons why removeTree would stop halfway: an entry that the caller may not remove,
-// a file that a program has locked, and another volume.
+// a file that a program has locked, and another volume. It also refuses a directory that only looks empty.
 func (q *request) removable(e entry, locks lockTable, depth int) error {
 	err := q.view.MayDelete(q.ctx, e.dir, *e.file)
 	if err == nil && depth > 0 { // a single file is guarded when it is removed
@@ -61,7 +61,15 @@ func (q *request) removable(e entry, locks lockTable, depth int) error {
 	case e.file.ID.Inode.Volume() != e.dir.ID.Inode.Volume():
 		return refuse(http.StatusForbidden, "%s is a volume", q.urlPath(e.path))
 	}
-	return q.each(e, depth, func(child entry) error { return q.removable(child, locks, depth+1) })
+	var listed, unlisted bool
+	err = q.each(e, depth, func(child entry) error {
+		listed, unlisted = listed || child.file.Transferable(), unlisted || !child.file.Transferable()
+		return q.removable(child, locks, depth+1)
+	})
+	if err == nil && depth == 0 && unlisted && !listed { // WebDAV has no rmdir: a client deletes a directory that it sees empty
+		return refuse(http.StatusForbidden, "%s is not empty: it holds symbolic links or special files; remove them in /unum", q.urlPath(e.path))
+	}
+	return err
 }
 
 // removeTree removes e with all that is below it. The caller syncs e's directory.
