@@ -130,7 +130,7 @@ func (j *jobParts) open(above jobHooks) (err error) {
 		Self: j.id, Log: j.cfg.Log, State: j.state, Manager: j.manager, Home: j.home,
 	})
 	j.runner = dispatch.NewRunner(dispatch.RunnerConfig{
-		Self: j.id, Log: j.log("queue"), State: j.state, Manager: j.manager, Host: j.catalog.Hostname, Capacity: j.meter.Capacity,
+		Self: j.id, Log: j.log("queue"), State: j.state, Manager: j.manager, Host: j.catalog.QueueName, Capacity: j.meter.Capacity,
 		Mail: cfg.MailCommand != "",
 	})
 	j.openQueue(shelf, above)
@@ -190,7 +190,7 @@ func (j *jobParts) openQueue(shelf *checkpoint.Store, above jobHooks) {
 	cfg, f := j.cfg, j.fs
 	j.queue = queueserver.New(queueserver.Config{
 		Self: j.id, Log: j.log("queue"), Clock: cfg.Clock, RPC: j.ep, State: j.state, Cluster: j.catalog, Scheduler: j.scheduler,
-		Registry: j.registry, Home: j.home, Files: shelf, Resolve: j.catalog.ByName, Down: j.isDown, People: f.people.Map,
+		Registry: j.registry, Home: j.home, Files: shelf, Resolve: j.catalog.ByName, Name: j.catalog.QueueName, Down: j.isDown, People: f.people.Map,
 		RequireAdmin: j.callers.RequireAdmin, Secure: j.files.SecureForSubmission, CheckSecrets: secret.Check,
 		DoAsCaller: j.callers.Do, MailCommand: strings.Fields(cfg.MailCommand), Notify: above.notify, MayShow: j.mayShowOutput,
 	})

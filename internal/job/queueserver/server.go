@@ -47,6 +47,7 @@ type Config struct {
 	Files     *checkpoint.Store // for the stored scripts
 
 	Resolve func(name string) (ids.Node, error)
+	Name    func(ids.Node) string // no two nodes have the same
 	// Down reports whether a node is known to be dead.
 	Down func(ids.Node) bool
 	// People returns this node's translation of user IDs.
@@ -109,12 +110,7 @@ func (s *Server) sync(ctx context.Context) error {
 func (s *Server) now() int64 { return s.cfg.Clock.Wall().UnixNano() }
 
 // host returns the name by which users and jobs address a node.
-func (s *Server) host(n ids.Node) string {
-	if name := s.cfg.Cluster.Known()[n].Hostname; name != "" {
-		return name
-	}
-	return n.String()
-}
+func (s *Server) host(n ids.Node) string { return s.cfg.Name(n) }
 
 // awaitPause is the least time between two checks of await, because a busy cluster state changes all the time.
 const awaitPause = 10 * time.Millisecond

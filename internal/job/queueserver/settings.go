@@ -113,7 +113,20 @@ func (s *Server) edit(e *settingsEdit, req *api.ChangeSiteRequest) error {
 		failed = cmp.Or(failed, err)
 		return list
 	}
-	nodes := func(names []string) []ids.Node {
+	nodes := func(names []string, was []ids.Node) []ids.Node {
+		// An edit sends back the names that it has read, and a host name among them may be another node's ID.
+		listed := map[string]ids.Node{}
+		for _, n := range was {
+			if s.cfg.Cluster.Known()[n].State.Belongs() {
+				listed[s.host(n)] = n
+			}
+		}
+		names = slices.Clone(names)
+		for i, name := range names {
+			if n, ok := listed[name]; ok {
+				names[i] = n.ExactName()
+			}
+		}
 		list, err := s.resolve(names)
 		failed = cmp.Or(failed, err)
 		return list
@@ -123,14 +136,14 @@ func (s *Server) edit(e *settingsEdit, req *api.ChangeSiteRequest) error {
 	switch p, l, r := req.GetPartition(), req.GetLicense(), req.GetReservation(); {
 	case p != nil:
 		was := cmp.Or(e.settings.Partition(p.Name), &queuestate.Partition{})
-		item := queuestate.Partition{Name: p.Name, Nodes: nodes(p.Nodes), AllNodes: len(p.Nodes) == 0, Default: p.Default, Down: p.Down, Closed: p.Closed, Movable: p.Movable,
+		item := queuestate.Partition{Name: p.Name, Nodes: nodes(p.Nodes, was.Nodes), AllNodes: len(p.Nodes) == 0, Default: p.Default, Down: p.Down, Closed: p.Closed, Movable: p.Movable,
 			MaxTime: int64(p.MaxTime.AsDuration()), DefaultTime: int64(p.DefaultTime.AsDuration()), MaxNodes: p.MaxNodes, Groups: parties(idmap.Group, p.Groups, was.Groups)}
 		apply = func() error { return e.partition(item) }
 	case l != nil:
 		apply = func() error { return e.license(queuestate.Resource{Name: l.Name, Count: l.Total}) }
 	case r != nil:
 		was := cmp.Or(e.settings.Reservation(r.Name), &queuestate.Reservation{})
-		item := queuestate.Reservation{Name: r.Name, Nodes: nodes(r.Nodes), Start: cmp.Or(bound(r.Start), e.now), End: queuestate.MaxInstant,
+		item := queuestate.Reservation{Name: r.Name, Nodes: nodes(r.Nodes, was.Nodes), Start: cmp.Or(bound(r.Start), e.now), End: queuestate.MaxInstant,
 			Users: parties(idmap.User, r.Users, was.Users), Groups: parties(idmap.Group, r.Groups, was.Groups)}
 		if r.End != nil {
 			item.End = min(bound(r.End), item.End)

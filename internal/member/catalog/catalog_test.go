@@ -30,6 +30,21 @@ func TestNameWithTwoMeanings(t *testing.T) {
 	}
 }
 
+func TestQueueNamesAreUnique(t *testing.T) {
+	c := New(Config{Self: 1, File: datadir.NewNodeFile(datadir.Dir{}, datadir.Info{}), Changed: func() {}})
+	list := Snapshot{Revision: 1}
+	for i, host := range []string{"debian", "Debian", "n2", "alpha", "alpha"} {
+		list.Members = append(list.Members, state.Member{ID: ids.Node(i + 1), Hostname: host, State: state.Active})
+	}
+	list.Members[3].State = state.Left
+	c.Set(list)
+	for p, want := range map[ids.Node]string{1: "n1", 2: "id:n2", 3: "n2", 4: "alpha", 5: "alpha", 6: "n6"} {
+		if got := c.QueueName(p); got != want {
+			t.Errorf("%v is called %s, want %s", p, got, want)
+		}
+	}
+}
+
 // TestSuccessor: who came later at the address of a member, and was admitted, is
 // known also when it has left.
 func TestSuccessor(t *testing.T) {

@@ -69,6 +69,7 @@ type memberIndex struct {
 	current []state.Member
 	at      map[string][]ids.Node
 	last    map[string]ids.Node // admitted at an address
+	hosts   map[string]int      // how many current members have each host name, in lower case
 }
 
 func (cat *Catalog) indexed() *memberIndex {
@@ -76,13 +77,14 @@ func (cat *Catalog) indexed() *memberIndex {
 	if x := cat.index.Load(); x != nil && reflect.ValueOf(x.of).UnsafePointer() == reflect.ValueOf(known).UnsafePointer() {
 		return x
 	}
-	x := &memberIndex{of: known, at: map[string][]ids.Node{}, last: map[string]ids.Node{}}
+	x := &memberIndex{of: known, at: map[string][]ids.Node{}, last: map[string]ids.Node{}, hosts: map[string]int{}}
 	for _, id := range slices.Sorted(maps.Keys(known)) {
 		m := known[id]
 		if m.State > state.Joining && m.Role != state.RoleClient {
 			x.last[m.Addr] = id
 		}
 		if m.State.Belongs() {
+			x.hosts[strings.ToLower(m.Hostname)]++
 			if x.current = append(x.current, m); m.Role != state.RoleClient { // its address may be on another network
 				x.at[m.Addr] = append(x.at[m.Addr], id)
 			}
@@ -100,6 +102,19 @@ func (cat *Catalog) At(addr string) []ids.Node { return cat.indexed().at[addr] }
 
 // Hostname returns a member's host name.
 func (cat *Catalog) Hostname(p ids.Node) string { return cat.Known()[p].Hostname }
+
+// QueueName returns the name by which the queue, Slurm's commands and a job's variables address a node. That is its host
+// name, unless another member has the same.
+func (cat *Catalog) QueueName(p ids.Node) string {
+	x := cat.indexed()
+	if m := x.of[p]; m.Hostname != "" && (x.hosts[strings.ToLower(m.Hostname)] < 2 || !m.State.Belongs()) {
+		return m.Hostname
+	}
+	if _, err := cat.ByName(p.String()); errs.Has(err, errs.Invalid) {
+		return p.ExactName()
+	}
+	return p.String()
+}
 
 // ByName finds a member by ID, host name or short host name. It refuses a name that is one member's ID and another's host
 // name, with class Invalid. The prefixes ids.IDPrefix and ids.HostPrefix choose one meaning.
