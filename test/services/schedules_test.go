@@ -25,7 +25,8 @@ func TestSecretsAndSchedules(t *testing.T) {
 		run  func(*harness.Cluster)
 	}{
 		{"secrets", secretRights}, {"prompt", secretPrompt}, {"confinement", secretConfinement},
-		{"service", secretOfService}, {"refusals", scheduleRefusals}, {"times", scheduleTimes}, {"disks", secretsOnDisks},
+		{"service", secretOfService}, {"refusals", scheduleRefusals}, {"directory", scheduleDirectory},
+		{"times", scheduleTimes}, {"disks", secretsOnDisks},
 	} {
 		t.Run(s.name, func(t *testing.T) { s.run(c.In(t)) })
 	}
@@ -39,6 +40,19 @@ func scheduleRefusals(c *harness.Cluster) {
 	}
 	c.QFails("n1", harness.AsUser(4001)+"unum schedule add @daily --tz UTC --snapshot root --keep 1", 125, "administrator")
 	c.QWant("n1", "unum schedule add @daily --tz UTC --dry-run -- true >/dev/null; unum schedule list --json", "[]")
+}
+
+// runSchedule runs a schedule, and waits for its success.
+func runSchedule(c *harness.Cluster, name string) {
+	c.T.Helper()
+	c.Q("n1", "unum schedule run "+name)
+	c.QUntil("n1", harness.LastRun(name)+" | cut -d' ' -f3", "succeeded")
+}
+
+func scheduleDirectory(c *harness.Cluster) {
+	c.Q("n1", `mkdir r1 r2; ln -s r1 current; unum schedule add '0 3 29 2 *' --tz UTC --name task --dir current -- touch ran; ln -sfn r2 current`)
+	runSchedule(c, "task")
+	c.QWant("n1", "ls r?/ran; unum schedule list | grep -o '/unum[^ ]*'; unum schedule remove task", "r2/ran\n/unum/q/current")
 }
 
 func scheduleTimes(c *harness.Cluster) {

@@ -54,8 +54,9 @@ func addCommand() *cobra.Command {
 		Long: `Add a schedule, and print its name and next run. WHEN is five crontab fields in quotes,
 'MINUTE HOUR DAY MONTH WEEKDAY', or @hourly, @daily, @weekly, @monthly or @yearly.
 
-The command runs as a queued job of yours, in the current directory, which should be in /unum. Of your
-environment it gets only basic variables such as PATH and HOME; add others with --env.
+The command runs as a queued job of yours, in the current directory or --dir, which should be in
+/unum. Symbolic links in its path are followed at each run. Of your environment it gets only basic
+variables such as PATH and HOME; add others with --env.
 
 A time that the start of summer time skips runs at the change, and one that its end repeats runs once.
 After an outage, one run makes up for all missed ones. A run is skipped while the previous job waits or runs.
@@ -165,14 +166,14 @@ users' schedules. The reasons for failures follow the table, and unum logs JOB s
 
 func printTable(out io.Writer, list []view.ScheduleJSON) error {
 	w, problems := table.New(out), ""
-	fmt.Fprintln(w, "NAME\tUSER\tWHEN\tZONE\tNEXT\tLAST\tRESULT\tJOB\tACTION")
+	fmt.Fprintln(w, "NAME\tUSER\tWHEN\tZONE\tNEXT\tLAST\tRESULT\tJOB\tDIRECTORY\tACTION")
 	for _, s := range list {
 		job, user := "-", printable.String(s.User)
 		if s.Last.Job != 0 {
 			job = fmt.Sprint(s.Last.Job)
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", s.Name, user, s.When, s.TZ, minute(s.Next), minute(s.Last.Planned),
-			cmp.Or(s.Last.Result, "-"), job, printable.String(s.Action))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", s.Name, user, s.When, s.TZ, minute(s.Next), minute(s.Last.Planned),
+			cmp.Or(s.Last.Result, "-"), job, cmp.Or(printable.String(s.Dir), "-"), printable.String(s.Action))
 		if s.Problem != "" {
 			problems += fmt.Sprintf("\n%s/%s: %s", user, s.Name, printable.String(s.Problem))
 		}

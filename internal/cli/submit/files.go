@@ -114,15 +114,21 @@ func (j *job) resolveDirectory(ctx context.Context, current string) error {
 		dir = filepath.Join(current, dir)
 	}
 	elsewhere := j.root != "" || len(j.req.On) > 0 // the user has said whose files the job sees
-	if len(j.dir) > 0 {
+	typed := dir
+	if len(j.dir) > 0 || j.repeated && j.image.Ref == "" {
 		resolved, err := filepath.EvalSymlinks(dir + "/")
 		if err == nil {
 			dir = resolved
+			if j.repeated {
+				typed = j.resolveLocalLinks(typed, dir)
+			}
 		} else if !elsewhere || inTree(dir) {
 			return errs.E(errs.NotFound, "", "", "the working directory %s does not exist or cannot be entered", dir)
 		}
 	}
-	j.req.Cwd = []byte(dir)
+	if j.req.Cwd = []byte(dir); j.repeated {
+		j.req.Cwd = []byte(typed)
+	}
 	var why string
 	switch {
 	case j.root == jobapi.RootHome:

@@ -43,6 +43,7 @@ type job struct {
 	features    []string // values of labels whose keys are not known yet
 	featuresAt  origin
 	dir         []byte // the working directory, if it is not the current one
+	repeated    bool   // a schedule submits it, so links in its directory are followed at each run
 	root        string
 	image       jobapi.Image
 	mounts      []jobstate.Mount
@@ -148,6 +149,11 @@ func (j *job) complete(ctx context.Context) error {
 	}
 	if p.CwdGone {
 		return errs.E(errs.NotFound, "", "", "the current directory has been removed")
+	}
+	if j.repeated {
+		if err := j.keepTypedDirectory(&p); err != nil {
+			return err
+		}
 	}
 	r.Umask = uint32(p.Umask)
 	for _, l := range p.Rlimits {

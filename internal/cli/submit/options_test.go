@@ -2,8 +2,10 @@ package submit
 
 import (
 	"errors"
+	"os"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/jobopt"
@@ -173,6 +175,34 @@ func TestFlagsOfASchedule(t *testing.T) {
 	j.applyFlags(jobopt.Schedule, [][2]string{{"output", "report.log"}, {"time", "2d"}})
 	if string(j.req.Stdout) != "report.log" || j.req.Time.AsDuration().Hours() != 48 || len(j.faults) > 0 {
 		t.Errorf("%v, %v", j.req, j.faults)
+	}
+}
+
+func TestScheduleKeepsTheLinksOfItsDirectory(t *testing.T) {
+	f := newFake(t)
+	shared := f.dir + "/shared"
+	if err := errors.Join(os.MkdirAll(shared+"/release", 0o755), os.WriteFile(shared+"/release/task", nil, 0o755),
+		os.Symlink("release", shared+"/current"), os.Symlink("shared/current", f.dir+"/local")); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct{ in, key, flag string }{
+		{in: shared + "/current"},
+		{in: f.dir + "/local"}, // other nodes lack this link
+		{in: f.dir, key: shared + "/current"},
+		{in: shared, flag: "current"},
+		{in: shared + "/current", flag: "."},
+	} {
+		t.Chdir(c.in)
+		var flags [][2]string
+		if c.flag != "" {
+			flags = append(flags, [2]string{"dir", c.flag})
+		}
+		var said strings.Builder
+		j := newJob(machine{&daemon{socket: f.socket, attempt: time.Minute}, testNow, func(dir string) bool { return strings.HasPrefix(dir, shared) }})
+		r, err := j.repeat(t.Context(), []string{"./task"}, c.key, flags, false, &said)
+		if err != nil || string(r.Cwd) != shared+"/current" || len(r.On) > 0 || said.Len() > 0 {
+			t.Errorf("%+v: directory %s, on %v: %v: %s", c, r.Cwd, r.On, err, &said)
+		}
 	}
 }
 

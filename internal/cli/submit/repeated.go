@@ -4,9 +4,14 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"os"
+	"path/filepath"
+	"strings"
 
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/jobopt"
 )
 
@@ -14,13 +19,61 @@ import (
 // in place, and the job inherits only the basic variables. An empty dir means the current directory. The flags are names
 // from the table of job options, with their values.
 func Repeated(ctx context.Context, argv []string, dir string, flags [][2]string, dryRun bool, stderr io.Writer) (*api.SubmitRequest, error) {
-	j := newJob(thisMachine())
+	return newJob(thisMachine()).repeat(ctx, argv, dir, flags, dryRun, stderr)
+}
+
+func (j *job) repeat(ctx context.Context, argv []string, dir string, flags [][2]string, dryRun bool, stderr io.Writer) (*api.SubmitRequest, error) {
 	j.setArgv(argv)
-	j.dir, j.cleanEnv, j.req.TestOnly = []byte(dir), true, dryRun
+	j.dir, j.repeated, j.cleanEnv, j.req.TestOnly = []byte(dir), true, true, dryRun
 	j.applyFlags(jobopt.Schedule, flags)
+	if j.image.Ref == "" && j.image.Workdir != "" {
+		j.dir, j.image.Workdir = []byte(j.image.Workdir), ""
+	}
 	err := j.complete(ctx)
 	for _, r := range j.remarks {
 		fmt.Fprintln(stderr, "unum: "+printable.String(r))
 	}
 	return j.req, err
+}
+
+// keepTypedDirectory gives the current directory the path by which the user's shell has entered it.
+func (j *job) keepTypedDirectory(p *jobapi.Program) error {
+	current, err := os.Getwd() // it prefers $PWD
+	if err != nil {
+		return errs.Wrap(err, "find the working directory", "")
+	}
+	if p.Cwd = []byte(current); len(j.dir) > 0 && j.dir[0] != '/' {
+		j.dir = []byte(filepath.Join(current, string(j.dir)))
+	}
+	if j.image.Ref != "" && len(j.dir) == 0 { // the image's directory applies unless this one is in /unum
+		resolved, err := filepath.EvalSymlinks(current)
+		p.Cwd = []byte(j.resolveLocalLinks(current, resolved))
+		return errs.Wrap(err, "find the working directory", "")
+	}
+	return nil
+}
+
+// maxLinks is how many symbolic links a path may have, as in the kernel.
+const maxLinks = 40
+
+// resolveLocalLinks returns a path for dir that means the same on all nodes. It resolves only the links of this machine
+// that lead to a shared directory. resolved is dir without any links.
+func (j *job) resolveLocalLinks(dir, resolved string) string {
+	if !j.shared(resolved) {
+		return filepath.Clean(dir)
+	}
+	done, rest := "/", dir
+	for links := 0; rest != "" && links < maxLinks && !j.shared(done); {
+		var name string
+		name, rest, _ = strings.Cut(rest, "/")
+		target, err := os.Readlink(filepath.Join(done, name))
+		if err != nil {
+			done = filepath.Join(done, name)
+			continue
+		}
+		if links, rest = links+1, target+"/"+rest; filepath.IsAbs(target) {
+			done = "/"
+		}
+	}
+	return filepath.Join(done, rest)
 }

@@ -201,7 +201,11 @@ func (j *job) checkProgram(p *jobapi.Program) {
 		return
 	}
 	name := string(j.req.Argv[0])
-	if _, err := exec.LookPath(name); err != nil && strings.ContainsAny(name, " |;>") {
+	file := name
+	if strings.Contains(name, "/") && !filepath.IsAbs(name) {
+		file = string(j.req.Cwd) + "/" + name
+	}
+	if _, err := exec.LookPath(file); err != nil && strings.ContainsAny(name, " |;>") {
 		j.remark("there is no command %q on this machine; to run a shell command, submit sh -c '...'", name)
 	} else if err != nil {
 		j.remark("there is no executable command %q on this machine; the job fails unless its node has one", name)

@@ -35,6 +35,7 @@ type Schedule struct {
 	Last          *ScheduleRun           `protobuf:"bytes,10,opt,name=last,proto3" json:"last,omitempty"`
 	Skipped       uint64                 `protobuf:"varint,11,opt,name=skipped,proto3" json:"skipped,omitempty"` // runs left out because the previous one was unfinished
 	Problem       string                 `protobuf:"bytes,12,opt,name=problem,proto3" json:"problem,omitempty"`  // the latest failure or skip, until a run succeeds
+	Dir           []byte                 `protobuf:"bytes,13,opt,name=dir,proto3" json:"dir,omitempty"`          // of the job
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -151,6 +152,13 @@ func (x *Schedule) GetProblem() string {
 		return x.Problem
 	}
 	return ""
+}
+
+func (x *Schedule) GetDir() []byte {
+	if x != nil {
+		return x.Dir
+	}
+	return nil
 }
 
 type ScheduleRun struct {
@@ -571,7 +579,7 @@ var File_schedules_proto protoreflect.FileDescriptor
 const file_schedules_proto_rawDesc = "" +
 	"\n" +
 	"\x0fschedules.proto\x12\aunum.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\n" +
-	"unum.proto\"\xba\x02\n" +
+	"unum.proto\"\xcc\x02\n" +
 	"\bSchedule\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x10\n" +
@@ -585,7 +593,8 @@ const file_schedules_proto_rawDesc = "" +
 	"\x04last\x18\n" +
 	" \x01(\v2\x14.unum.v1.ScheduleRunR\x04last\x12\x18\n" +
 	"\askipped\x18\v \x01(\x04R\askipped\x12\x18\n" +
-	"\aproblem\x18\f \x01(\tR\aproblem\"\x89\x01\n" +
+	"\aproblem\x18\f \x01(\tR\aproblem\x12\x10\n" +
+	"\x03dir\x18\r \x01(\fR\x03dir\"\x89\x01\n" +
 	"\vScheduleRun\x124\n" +
 	"\aplanned\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\aplanned\x12\x16\n" +
 	"\x06result\x18\x02 \x01(\tR\x06result\x12\x10\n" +

@@ -15,6 +15,7 @@ type ScheduleJSON struct {
 	When    string `json:"when"`
 	TZ      string `json:"tz"`
 	Action  string `json:"action"` // the command, or a description of the snapshots
+	Dir     string `json:"dir,omitempty"`
 	Volume  string `json:"volume,omitempty"`
 	Keep    uint32 `json:"keep,omitempty"`
 	Skipped uint64 `json:"skipped"`
@@ -32,7 +33,7 @@ type ScheduleJSON struct {
 // ToScheduleJSON converts a schedule.
 func ToScheduleJSON(s *api.Schedule) ScheduleJSON {
 	j := ScheduleJSON{Name: s.Name, User: s.User, UID: s.Uid, When: s.When, TZ: s.Zone, Action: Command(s.Argv), Volume: s.Volume,
-		Keep: s.Keep, Skipped: s.Skipped, Problem: s.Problem}
+		Dir: api.Text(string(s.Dir)), Keep: s.Keep, Skipped: s.Skipped, Problem: s.Problem}
 	if s.Volume != "" {
 		j.Action = fmt.Sprintf("snapshot of %s, keep %d", s.Volume, s.Keep)
 	}

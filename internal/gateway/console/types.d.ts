@@ -70,7 +70,7 @@ interface VM {
   accelerator?: string; disk?: string; ports: string[]; address?: string;
 }
 interface Schedule {
-  name: string; user: string; uid: number; when: string; tz: string; action: string; problem?: string; next?: string;
+  name: string; user: string; uid: number; when: string; tz: string; action: string; dir?: string; problem?: string; next?: string;
   last?: { planned?: string; result: string; job?: number };
 }
 interface ClusterEvent { id: string; time: string; kind: string; summary: string; jobs?: number[]; severity?: string }

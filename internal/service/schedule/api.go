@@ -159,7 +159,7 @@ func (s *Server) show(e entry) *api.Schedule {
 	if e.Job == nil {
 		return out
 	}
-	out.Argv = e.Job.Submission.Argv
+	out.Argv, out.Dir = e.Job.Submission.Argv, e.Job.Submission.Cwd
 	if sub, err := e.submission(s.cfg.Store.State.View()); err == nil && e.Last.Result == schedulestate.Running {
 		if out.Last.Job = uint64(sub.ID); sub.Active == 0 && !sub.Finished() {
 			out.Last.Result = "waiting"

@@ -14,7 +14,7 @@ export function schedulesPage({ signal }) {
     if (all.length === 0) return empty("schedules", "No schedules", "Run jobs or take snapshots at set times with ", h("code", {}, "unum schedule add"), ".");
     return [
       table(all, (s) => `${s.uid}/${s.name}`, [
-        ["Schedule", (s) => [h("strong", {}, s.name), h("small", {}, visible(s.action)), s.problem && h("p", { class: "risk" }, sentence(s.problem))], "grow"],
+        ["Schedule", (s) => [h("strong", {}, s.name), h("small", {}, visible(s.dir ? `${s.action} in ${s.dir}` : s.action)), s.problem && h("p", { class: "risk" }, sentence(s.problem))], "grow"],
         ["Owner", (s) => s.user, "wide"],
         ["When", (s) => [h("code", {}, s.when), h("small", {}, s.tz)], "wide"],
         ["Next run", (s) => time(s.next), "wide"],
