@@ -219,7 +219,11 @@ const (
 	pieceCost   = 96                        // a piece of content
 )
 
-// Cost is an upper bound for what an operation takes in a log record.
+// lockCost is charged to a change of locks for each lock of its file, because the volume goes through all of them. A
+// record then has work for some tens of milliseconds at most.
+const lockCost = 4
+
+// Cost is an upper bound for what an operation takes in a log record, or more if it is expensive to apply.
 func Cost(op *meta.Op) int {
 	n := otherCost
 	switch op.Kind {
@@ -229,6 +233,8 @@ func Cost(op *meta.Op) int {
 		n = setAttrCost
 	case meta.OpWrite:
 		n = writeCost
+	case meta.OpSetLock:
+		n += lockCost * int(op.Len)
 	}
 	n += len(op.Name) + len(op.ToName) + len(op.Target) + len(op.Value)
 	for i := range op.Extents {

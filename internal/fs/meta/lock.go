@@ -53,8 +53,8 @@ func obstacle(locks []Lock, want *Lock) *Lock {
 	return held
 }
 
-// relock returns locks after want's owner has changed its range to want's type,
-// sorted. Ranges of one owner, type and server that touch become one.
+// relock returns sorted locks after want's owner has changed its range to want's
+// type. Ranges of one owner, type and server that touch become one.
 func relock(locks []Lock, want Lock) []Lock {
 	out := make([]Lock, 0, len(locks)+2)
 	for _, l := range locks {
@@ -78,14 +78,14 @@ func relock(locks []Lock, want Lock) []Lock {
 			}
 		}
 	}
-	if want.Type != unix.F_UNLCK {
-		out = append(out, want)
+	if want.Type == unix.F_UNLCK {
+		return out
 	}
-	slices.SortFunc(out, func(a, b Lock) int {
+	at, _ := slices.BinarySearchFunc(out, want, func(a, b Lock) int {
 		return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Session, b.Session), cmp.Compare(a.Domain, b.Domain),
 			cmp.Compare(a.Owner, b.Owner), cmp.Compare(a.Start, b.Start))
 	})
-	return out
+	return slices.Insert(out, at, want)
 }
 
 // WithLock returns the locks of an inode after want's owner has changed its range to want's type; or
@@ -184,7 +184,8 @@ func (t *txn) setLock(op *Op) refusal {
 	if t.rules < domainRules || want.Domain == 0 {
 		want.Domain, want.Server = 0, 0
 	}
-	locks := t.locks(op.Ino)
+	edit := t.editLocks(op.Ino)
+	locks := edit.now
 	t.work += max(0, len(locks)-MaxClientCachedLocks) * recordWork
 	if want.Domain != 0 || op.Kind == OpReclaim {
 		want.Session = 0
@@ -205,7 +206,7 @@ func (t *txn) setLock(op *Op) refusal {
 		return no(errs.TooLarge, "inode %d has %d locks already", op.Ino, len(locks))
 	}
 	if !slices.Equal(locks, now) {
-		t.replaceLocks(op.Ino, locks, now)
+		edit.now, edit.changed = now, true
 	}
 	if want.Domain != 0 {
 		t.renewDomain(t.domain(want.Domain), want.Server)

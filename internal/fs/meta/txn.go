@@ -34,6 +34,7 @@ type txn struct {
 	count    *counters
 	seen     *counters // as the state has them; count goes before
 	folded   []Folded
+	edits    lockEdits
 
 	abandoned bool // see Machine.OnAbandoned
 
@@ -205,6 +206,9 @@ func (t *txn) alloc(n *node, by int64) {
 
 // flush writes what the command changed.
 func (t *txn) flush() {
+	for _, e := range t.edits.order {
+		t.writeEdit(e)
+	}
 	for _, n := range t.order {
 		key := t.Key(tagInode, uint64(n.Attr.Ino))
 		if t.indexer != nil {

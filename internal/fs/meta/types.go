@@ -163,7 +163,7 @@ type Op struct {
 	// Write, Punch
 	Extents []Extent `cbor:"18,keyasint,omitempty"`
 	Off     uint64   `cbor:"19,keyasint,omitempty"`
-	Len     uint64   `cbor:"20,keyasint,omitempty"`
+	Len     uint64   `cbor:"20,keyasint,omitempty"` // of OpSetLock: how many locks the file has, for journal.Cost alone
 
 	// Xattr: Name is the attribute's name; Flags 1 create only, 2 replace only. With
 	// an access list, which sets the mode too, Mask KillPriv clears set-group-id.

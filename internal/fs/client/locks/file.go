@@ -120,7 +120,7 @@ type Change struct {
 func (c *Change) Check() (leader bool, err error) {
 	f := c.file
 	next, held, ok := meta.WithLock(f.list, c.lock)
-	switch c.next = next; {
+	switch c.next, c.Op.Len = next, uint64(len(f.list)); {
 	case !f.local:
 		return true, nil
 	case held != nil && !c.wait && c.lock.Kind == meta.LockPosix && f.certain(held, c.lock.Session):
