@@ -196,6 +196,12 @@ func (wr *writer) PutWhole(ctx context.Context, v ids.Volume, data []byte) (ids.
 	return name, failed
 }
 
+// Quorum returns how many nodes must accept a volume's block while all are alive.
+func (wr *writer) Quorum(v ids.Volume) int {
+	keep := wr.cfg.Placement().Copies(v)
+	return wr.need(keep, keep)
+}
+
 // need returns how many copies of a block have to be durable, of so many that are kept.
 func (wr *writer) need(keep, live int) int {
 	votes := keep

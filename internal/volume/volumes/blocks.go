@@ -48,13 +48,13 @@ func (b LeaderBlocks) Put(ctx context.Context, data []byte) (ids.BlockName, erro
 // Collected returns when this node's last successful collection of the volume began.
 func (b LeaderBlocks) Collected() clock.Instant { return b.space.cfg.Collector.Collected(b.of) }
 
-// Room returns the free space for the volume's files.
-func (b LeaderBlocks) Room() uint64 { return b.space.of(b.of).free - client.Reserve }
+// Room returns the free space for Put.
+func (b LeaderBlocks) Room() uint64 { return b.space.of(b.of).whole }
 
 // Ample implements server.Compactable.
 func (b LeaderBlocks) Ample() bool {
 	a := b.space.of(b.of)
-	return a.free-client.Reserve >= max(ampleLeast, a.used/amplePart)
+	return a.whole >= max(ampleLeast, a.used/amplePart)
 }
 
 // volumeBlocks adapts the block store for a volume's client.

@@ -139,8 +139,9 @@ const (
 
 // amounts is the space for file content on the storage nodes, each byte counted once.
 type amounts struct {
-	free uint64 // bytes that can still be had, and client.Reserve
-	used uint64 // bytes that are content, with what is not given back yet
+	free  uint64 // bytes that can still be had, and client.Reserve
+	whole uint64 // bytes that can still be had with a copy on each of their designated nodes
+	used  uint64 // bytes that are content, with what is not given back yet
 }
 
 // cachedAmounts is an amounts with its expiry, which counts from the end of its computation.
@@ -155,16 +156,17 @@ func (sp *Space) of(v ids.Volume) amounts {
 		return s.(*cachedAmounts).amounts
 	}
 	disk, m := sp.disks(), sp.cfg.Layout.Map()
-	free := m.Room(v, func(p ids.Node) (uint64, bool) {
+	unreserved := func(p ids.Node) (uint64, bool) {
 		free, _, known := disk(p)
 		return free - min(free, client.Reserve), known
-	})
+	}
+	free, whole := m.Writable(v, sp.cfg.Blocks.Quorum(v), unreserved), m.Room(v, unreserved)
 	all := m.Room(v, func(p ids.Node) (uint64, bool) {
 		free, stored, known := disk(p)
 		return free - min(free, client.Reserve) + stored, known
 	})
 	valid := spaceFor * time.Duration(1+len(m.Table().Nodes)/spaceNodes)
-	s := &cachedAmounts{amounts{free + client.Reserve, all - min(all, free)}, clock.Now().Add(valid)}
+	s := &cachedAmounts{amounts{free + client.Reserve, whole, all - min(all, whole)}, clock.Now().Add(valid)}
 	sp.cache.Store(v, s)
 	return s.amounts
 }
@@ -208,7 +210,7 @@ func (sp *Space) reclaim(ctx context.Context, v ids.Volume, need uint64, flush b
 	}
 	wg.Wait()
 	disk := sp.disks()
-	return client.Reserve + place.Room(v, func(p ids.Node) (uint64, bool) {
+	return client.Reserve + place.Writable(v, sp.cfg.Blocks.Quorum(v), func(p ids.Node) (uint64, bool) {
 		free, known := told[p]
 		if !known {
 			free, _, known = disk(p)
