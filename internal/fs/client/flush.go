@@ -51,6 +51,7 @@ type flusher struct {
 
 	syncs       syncQueue
 	slots       storeSlots
+	space       spaceEstimate
 	queuedAhead atomic.Int64  // uploads that wait for a slot
 	flushed     atomic.Uint64 // the bytes that flushes have waited for
 

@@ -32,6 +32,8 @@ type handle struct {
 	stream stream      // of an in-process or direct reader
 	direct atomic.Bool // it bypasses the page cache; unknown after a restart
 
+	refused error // why mapped pages of the file were dropped
+
 	locks locks.Handle // guarded by in.mu
 }
 
@@ -51,6 +53,23 @@ func (h *handle) lose() {
 		h.slot[handleFlags].Store(h.slot[handleFlags].Load() | handleLost)
 	}
 	h.mu.Unlock()
+}
+
+// setRefused sets the error of the handle's closes. Each descriptor gets it, because the first may be a child's.
+func (h *handle) setRefused(err error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.refused = err
+}
+
+// closeError is check for a close.
+func (h *handle) closeError() error {
+	if err := h.check(); err != nil || h == nil {
+		return err
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.refused
 }
 
 // saveFlocker records the owner of an flock where the next process finds it too.

@@ -464,7 +464,7 @@ func (c *Client) readlink(ctx context.Context, ino ids.Inode, flags uint32) (str
 // replace a good one.
 func (ns *namespace) checkIntact(ctx context.Context, req vfs.Request, op *meta.Op) error {
 	switch {
-	case !ns.recovery.last.since(0):
+	case !ns.recovery.last.since(0) && !ns.writer.droppedPages.Load():
 	case op.Kind == meta.OpLink:
 		return ns.inodes.get(op.Ino).takeDamage()
 	case op.Kind == meta.OpRename:

@@ -252,7 +252,7 @@ func (c *Client) Flush(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 	if h != nil {
 		c.locks.Close(req, lockable{h.in}, &h.locks, owner)
 	}
-	return h.check()
+	return h.closeError()
 }
 
 // Read reads content under a lease.

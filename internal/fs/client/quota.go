@@ -29,7 +29,7 @@ func (fw *fileWriter) checkQuota(in *inode, p *journal.Pending, off, n uint64) e
 	admit := func(bytes uint64) error {
 		return fw.usage.admit(limits, in.attr.Uid, quota.Amount{Bytes: bytes}, quota.Amount{Bytes: bytes}, true)
 	}
-	if in.attr.Alloc+uint64(p.Bytes()) >= in.attr.Size || off >= in.attr.Size { // no holes here
+	if max(in.attr.Alloc, uint64(p.Bytes())) >= in.attr.Size || off >= in.attr.Size { // no holes here; the two may overlap
 		return admit(min(n, off+n-min(off+n, in.attr.Size)))
 	}
 	err := admit(n)

@@ -43,7 +43,7 @@ func (fw *fileWriter) checkSpaceIn(ctx context.Context, req vfs.Request, in *ino
 // awaitSpace implements checkSpace; blocks is that of awaitCompaction.
 func (fw *fileWriter) awaitSpace(ctx context.Context, req vfs.Request, more int, blocks func() bool) error {
 	need := func() uint64 { return uint64(fw.backlog.bytes.Load()) + uint64(more) }
-	free := fw.cfg.Space()
+	free := fw.flusher.freeSpace(ctx, need())
 	removed := clock.Instant(fw.removed.Load()) // later removals do not prolong the wait
 	for again := fw.cfg.Reclaim != nil; again && free <= Reserve+need() && fw.couldFit(more, free) && ctx.Err() == nil; {
 		again = clock.Now().Sub(removed) < removedWithin
@@ -60,7 +60,7 @@ func (fw *fileWriter) awaitSpace(ctx context.Context, req vfs.Request, more int,
 		free = fw.flusher.awaitCompaction(ctx, free, need, blocks)
 	}
 	if free <= Reserve+need() {
-		return errs.E(errs.NoSpace, "write", "", "a storage node has %d MiB free, and %d MiB are reserved", free>>20, Reserve>>20)
+		return errNoSpace(free)
 	}
 	if fw.backlog.tooLarge() {
 		defer fw.cfg.yieldToRecalls(ctx, clock.Now())
@@ -70,6 +70,10 @@ func (fw *fileWriter) awaitSpace(ctx context.Context, req vfs.Request, more int,
 		return fw.makeRoom(ctx, req)
 	}
 	return nil
+}
+
+func errNoSpace(free uint64) error {
+	return errs.E(errs.NoSpace, "write", "", "a storage node has %d MiB free, and %d MiB are reserved", free>>20, Reserve>>20)
 }
 
 // awaitCompaction waits until there is space, for as long as the leader expects compaction to free some. It returns the
@@ -146,5 +150,8 @@ func (fl *flusher) reclaim(ctx context.Context, need uint64, flush bool) (free u
 			fl.sess.Step()
 		}
 	}()
-	return fl.cfg.Reclaim(ctx, need, flush)
+	asked := fl.storedNow()
+	free = fl.cfg.Reclaim(ctx, need, flush)
+	fl.space.record(asked, free)
+	return free
 }

@@ -30,7 +30,11 @@ func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 		return 0, errs.TooLarge.Err()
 	}
 	if w.FromCache {
-		return c.writer.writeBack(ctx, req, in, off, data, w)
+		n, refused, err := c.writer.writeBack(ctx, req, in, off, data, w)
+		if refused {
+			c.refusePages(in, err)
+		}
+		return n, err
 	}
 	ctx = c.backlog.unlessRefused(ctx, req)
 	if err := c.writer.checkSpaceIn(ctx, req, in, len(data)); err != nil {
@@ -143,8 +147,10 @@ func (fw *fileWriter) put(req vfs.Request, in *inode, p *journal.Pending, done *
 	fw.backlog.events.note(change.Modify, in, fromKernel(req))
 }
 
-// writeBack accepts dirty pages of a mapping.
-func (fw *fileWriter) writeBack(ctx context.Context, req vfs.Request, in *inode, off uint64, data []byte, w vfs.WriteInfo) (int, error) {
+// writeBack accepts dirty pages of a mapping. refused says that they were dropped for lack of space or quota.
+func (fw *fileWriter) writeBack(ctx context.Context, req vfs.Request, in *inode, off uint64, data []byte, w vfs.WriteInfo) (n int, refused bool, err error) {
+	settle, refusal := fw.admitPages(ctx, in, off, uint64(len(data)))
+	defer settle()
 	var s session.State
 	all := len(data)
 	for {
@@ -156,6 +162,9 @@ func (fw *fileWriter) writeBack(ctx context.Context, req vfs.Request, in *inode,
 			}
 			from, to := in.hold.Pages.Current(off, off+uint64(len(data)))
 			if done.partial = to < off+uint64(len(data)); from < to {
+				if refusal != nil {
+					return refusal
+				}
 				fw.put(req, in, p, done, from, data[from-off:to-off], w)
 			}
 			in.hold.Pages.SetPaged(true)
@@ -163,19 +172,20 @@ func (fw *fileWriter) writeBack(ctx context.Context, req vfs.Request, in *inode,
 			return nil
 		})
 		if err != nil {
-			if !fw.recovery.keepLate(in, off, data) {
+			if err != refusal && !fw.recovery.keepLate(in, off, data) {
 				fw.cfg.Log.Error("a write through a memory mapping was dropped", "inode", uint64(in.ino), "bytes", len(data), "err", err)
 			}
-			return 0, err
+			return 0, err == refusal, err
 		}
 		if len(data) == 0 {
 			break
 		}
 		in.done()
 	}
+	settle()
 	fw.throttle(ctx, in, s)
 	in.useUntilReplied(false)
-	return all, nil
+	return all, false, nil
 }
 
 // throttle delays the reply to a page write-back while the backlog or the batch is full, which slows the programs that

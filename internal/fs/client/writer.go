@@ -25,8 +25,11 @@ type fileWriter struct {
 	leases   *leaseHolder
 	recovery *lossRecovery
 	usage    *quotaUsage
+	pages    pageRoom
 
-	removed atomic.Int64 // the clock.Instant at which a local program last removed a name; see checkSpace
+	removed      atomic.Int64 // the clock.Instant at which a local program last removed a name; see checkSpace
+	pagesRefused atomic.Int64 // the clock.Instant at which mapped pages last waited for space in vain
+	droppedPages atomic.Bool  // mapped pages have been refused, so files may be damaged
 }
 
 // ctimeStep is the least number of nanoseconds by which a change advances the ctime. The volume adds one for each
