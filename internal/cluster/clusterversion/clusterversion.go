@@ -51,11 +51,15 @@ type Feature struct {
 // previous release would do wrong.
 var Features = []Feature{
 	NFSUmask,
+	VolumeRules,
 }
 
 // NFSUmask lets the NFS server announce the attribute mode_umask. After a takeover, release 0.5 would refuse every
 // new file of a client that sends it.
 var NFSUmask = Feature{"nfs-umask", Release06, "a default ACL in place of an NFS client's umask"}
+
+// VolumeRules lets the leaders of volumes propose meta.Rules 4. A replica of release 0.5 would refuse each such entry.
+var VolumeRules = Feature{"volume-rules-4", Release06, "counting extended attributes and links against quotas"}
 
 // Has reports whether a cluster of this version may use the feature.
 func (v Version) Has(f Feature) bool { return v >= f.Since }

@@ -103,7 +103,7 @@ func CheckUserQuotas(ctx context.Context, src Source, to, from meta.Snapshot, li
 		if err := src.Look(func(v meta.View) (err error) { used, err = v.OwnerUsage(uid); return err }); err != nil {
 			return err
 		}
-		d, limit := all[uid], limits.Of(uid)
+		d, limit := all[uid], limits.For(quota.Owner(uid))
 		peak := quota.Amount{Bytes: used.Bytes, Files: used.Inodes}.Minus(d.freed).Plus(d.added)
 		var needs, flag string
 		switch {

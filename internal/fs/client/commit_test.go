@@ -236,6 +236,7 @@ func TestCommitRefusals(t *testing.T) {
 	f++
 	w.commit(b, errs.Invalid, nil, meta.Op{Kind: meta.OpUnlink, Parent: ids.RootInode, Name: "f"})
 
+	a.cfg.Quota = nil // it would refuse the attributes before their own limit does
 	var xattrs []meta.Op
 	for i := range 20 {
 		xattrs = append(xattrs, meta.Op{Kind: meta.OpSetXattr, Ino: f, Name: fmt.Sprint("user.", i), Value: make([]byte, meta.MaxXattr)})

@@ -85,7 +85,7 @@ func (ns *namespace) create(ctx context.Context, req vfs.Request, op meta.Op, op
 	if was, err := ns.sess.DoneBefore(ctx, req); was || err != nil {
 		return ns.createdBefore(ctx, req, &op, open, err)
 	}
-	if err = ns.writer.admitFile(ctx, req, op.Uid); err != nil {
+	if err = ns.writer.admitFile(ctx, req, &op); err != nil {
 		if parent != nil && (errs.Has(err, errs.Quota) || errs.Has(err, errs.NoSpace)) {
 			if _, serr := ns.names.stat(ctx, req, op.Parent, op.Name); serr == nil { // the caller may open it
 				err = errs.Exists.Err()
@@ -269,6 +269,9 @@ func (c *Client) Link(ctx context.Context, req vfs.Request, ino, parent ids.Inod
 		return vfs.Entry{}, err
 	} else if was {
 		return c.Lookup(ctx, req, parent, name)
+	}
+	if err := c.writer.admitExtras(ctx, req, &op); err != nil {
+		return vfs.Entry{}, err
 	}
 	if a, done, err := c.namespace.linkLocal(ctx, req, op, in); done || err != nil {
 		e := vfs.Entry{Attr: a}

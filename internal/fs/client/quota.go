@@ -42,15 +42,6 @@ func (fw *fileWriter) checkQuota(in *inode, p *journal.Pending, off, n uint64) e
 	return admit(n - in.committed(p, off, off+n))
 }
 
-// admitFile counts a new file against the quotas.
-func (fw *fileWriter) admitFile(ctx context.Context, req vfs.Request, uid uint32) error {
-	limits, file := fw.cfg.limits(), quota.Amount{Files: 1}
-	if limits.None() {
-		return nil
-	}
-	return fw.withinQuota(ctx, req, nil, func() error { return fw.usage.admit(limits, uid, file, file, true) })
-}
-
 // admitOwner counts a file against the quota of its next owner.
 func (fw *fileWriter) admitOwner(ctx context.Context, req vfs.Request, ino ids.Inode, uid uint32) error {
 	limits := fw.cfg.limits()

@@ -107,6 +107,9 @@ func (ns *namespace) changeXattr(ctx context.Context, req vfs.Request, op meta.O
 	if was, err := ns.sess.DoneBefore(ctx, req); was || err != nil {
 		return err
 	}
+	if err := ns.writer.admitExtras(ctx, req, &op); err != nil {
+		return err
+	}
 	in := ns.inodes.get(op.Ino)
 	done, err := ns.xattrLocal(ctx, req, op, in)
 	if err != nil {

@@ -202,8 +202,7 @@ func (t *txn) inherit(n, p *node, umask uint32) {
 		stateName.Fail(errs.Corrupt, t.store.named(tagXattr, p.Attr.Ino, DefaultList), err)
 	}
 	for _, name := range names {
-		t.set(t.store.named(tagXattr, n.Attr.Ino, name), list)
-		n.Xattrs++
+		t.putXattr(n, name, list)
 		t.work += len(list)
 	}
 }

@@ -242,9 +242,8 @@ func (t *txn) doAuthorized(op *Op) Result {
 		safe.Mode &^= sISGID
 	}
 	r := t.do(&safe)
-	if key := t.store.named(tagXattr, op.Ino, Capabilities); strips && r.Err == 0 && n.Xattrs > 0 && t.Has(key) {
-		t.delete(key)
-		n.Xattrs--
+	if strips && r.Err == 0 && n.Xattrs > 0 {
+		t.deleteXattr(n, Capabilities)
 	}
 	return r
 }

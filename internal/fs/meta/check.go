@@ -56,6 +56,8 @@ type checker struct {
 	spans  []ids.Inode          // the sorted keys of named, from from on
 	owners map[uint32]OwnerUsage
 
+	overhead uint64 // of all inodes so far
+
 	inos   []checked // in the order of their numbers: all from from on, and before to
 	from   ids.Inode
 	to     ids.Inode
@@ -107,6 +109,9 @@ func (c *checker) run() {
 	}
 	if n.Bytes != bytes {
 		c.say(0, "records %d bytes of content, but has %d", n.Bytes, bytes)
+	}
+	if n.Overhead != c.overhead {
+		c.say(0, "records %d bytes of attributes and links, but has %d", n.Overhead, c.overhead)
 	}
 	if n.Next <= last {
 		c.say(0, "would assign inode number %d next, but inode %d already exists", n.Next, last)
@@ -164,8 +169,9 @@ func (c *checker) remember(n inode) {
 	a := &n.Attr
 	c.inos = append(c.inos, checked{ino: a.Ino, parent: a.Parent, size: a.Size, alloc: a.Alloc, mode: a.Mode, nlink: a.Nlink, xattrs: n.Xattrs})
 	if u := c.owners[a.Uid]; a.Ino != c.s.volume.Root() {
-		c.owners[a.Uid] = OwnerUsage{a.Uid, u.Inodes + 1, u.Bytes + a.Alloc}
+		c.owners[a.Uid] = OwnerUsage{a.Uid, u.Inodes + 1, u.Bytes + a.Alloc + n.Overhead}
 	}
+	c.overhead += n.Overhead
 	if a.Mode&sIFMT == sIFLNK && a.Size != uint64(len(n.Target)) {
 		c.say(a.Ino, "is a symbolic link of size %d, but its target has %d bytes", a.Size, len(n.Target))
 	}

@@ -378,9 +378,7 @@ func (t *txn) setXattr(op *Op) refusal {
 	if n == nil {
 		return no(errs.NotFound, "inode %d is gone", op.Ino)
 	}
-	key := t.store.named(tagXattr, op.Ino, op.Name)
-	_, exists := t.Get(key)
-	if r := op.judgeXattr(exists, int(n.Xattrs)); r.refused() {
+	if r := op.judgeXattr(t.Has(t.store.named(tagXattr, op.Ino, op.Name)), int(n.Xattrs)); r.refused() {
 		return r
 	}
 	if op.Name == AccessList || op.Name == DefaultList {
@@ -392,10 +390,7 @@ func (t *txn) setXattr(op *Op) refusal {
 			t.change(n)
 			n.Attr.Mode = mode
 			if plain { // the mode says it all
-				if exists {
-					t.delete(key)
-					n.Xattrs--
-				}
+				t.deleteXattr(n, op.Name)
 				return done
 			}
 		case !n.isDir():
@@ -403,10 +398,7 @@ func (t *txn) setXattr(op *Op) refusal {
 		}
 	}
 	t.change(n)
-	t.set(key, op.Value)
-	if !exists {
-		n.Xattrs++
-	}
+	t.putXattr(n, op.Name, op.Value)
 	return done
 }
 
@@ -415,12 +407,10 @@ func (t *txn) removeXattr(op *Op) refusal {
 	if n == nil {
 		return no(errs.NotFound, "inode %d is gone", op.Ino)
 	}
-	key := t.store.named(tagXattr, op.Ino, op.Name)
-	if r := op.judgeXattr(t.Has(key), int(n.Xattrs)); r.refused() {
+	if r := op.judgeXattr(t.Has(t.store.named(tagXattr, op.Ino, op.Name)), int(n.Xattrs)); r.refused() {
 		return r
 	}
 	t.change(n)
-	t.delete(key)
-	n.Xattrs--
+	t.deleteXattr(n, op.Name)
 	return done
 }

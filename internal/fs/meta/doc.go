@@ -16,6 +16,7 @@
 //     their bytes in other blocks.
 //   - A reference is a use of a block by an extent, also a preserved one, or by a transaction's pin.
 //     Its source is the key that holds it.
+//   - An inode's overhead is the part of its metadata that counts against quotas (overhead.go).
 //   - The index is the keys that are derived from the others. A survey measures how much of a block
 //     is in use.
 //

@@ -349,7 +349,7 @@ func (x *indexer) addInline(source []byte, size uint32) {
 	ino, off := inoOf(source[1:]), number(source[1:], 1)
 	if n := len(x.inlined); n == 0 || x.inlined[n-1].Ino != ino {
 		key := x.s.Key(tagInline, uint64(ino))
-		empty := x.nodes[ino] != nil && x.nodes[ino].stored.Bytes == 0 // saves a read for each new file
+		empty := x.nodes[ino] != nil && x.nodes[ino].storedAlloc == 0 // saves a read for each new file
 		x.inlined = append(x.inlined, InlineWrite{Ino: ino, Older: !empty && (!x.complete() || x.s.Has(key))})
 		x.s.Put(key, nil)
 	}

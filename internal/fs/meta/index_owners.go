@@ -9,14 +9,15 @@ import (
 	"github.com/unum-os/unum/internal/cluster/kv"
 )
 
-// OwnerUsage counts the inodes of one owner, including orphans but not the volume's root, and the sum of their Attr.Alloc.
+// OwnerUsage counts the inodes of one owner, including orphans but not the volume's root, and the sum of their Attr.Alloc
+// and overhead.
 type OwnerUsage struct {
 	UID    uint32 `cbor:"1,keyasint,omitempty"`
 	Inodes uint64 `cbor:"2,keyasint,omitempty"`
 	Bytes  uint64 `cbor:"3,keyasint,omitempty"`
 }
 
-func usageOf(a *Attr) OwnerUsage { return OwnerUsage{a.Uid, 1, a.Alloc} }
+func usageOf(n *inode) OwnerUsage { return OwnerUsage{n.Attr.Uid, 1, n.Attr.Alloc + n.Overhead} }
 
 // charge adds to an owner's usage, modulo 2^64.
 func (x *indexer) charge(u OwnerUsage) {
@@ -32,7 +33,7 @@ func (x *indexer) charge(u OwnerUsage) {
 func (x *indexer) addInode(ino ids.Inode, value []byte) {
 	var n inode
 	if ino != x.s.volume.Root() && wire.Unmarshal(value, &n) == nil {
-		x.charge(usageOf(&n.Attr))
+		x.charge(usageOf(&n))
 	}
 }
 
@@ -43,7 +44,7 @@ func (x *indexer) inodeChanged(key []byte, n *node) {
 	}
 	x.charge(OwnerUsage{n.stored.UID, -n.stored.Inodes, -n.stored.Bytes})
 	if !n.gone {
-		x.charge(usageOf(&n.Attr))
+		x.charge(usageOf(&n.inode))
 	}
 }
 

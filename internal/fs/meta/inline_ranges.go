@@ -34,7 +34,7 @@ func (w *InlineWrite) add(r Range) {
 func (t *txn) inlineWrites() (out []InlineWrite) {
 	for _, w := range t.indexer.inlined {
 		if n := t.nodes[w.Ino]; n != nil && !n.gone {
-			w.Size, w.Grew = n.Attr.Size, n.Attr.Alloc > n.stored.Bytes
+			w.Size, w.Grew = n.Attr.Size, n.Attr.Alloc > n.storedAlloc
 			out = append(out, w)
 		}
 	}

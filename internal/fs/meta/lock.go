@@ -100,7 +100,7 @@ func WithLock(locks []Lock, want Lock) (now []Lock, held *Lock, ok bool) {
 		}
 	}
 	now = relock(locks, want)
-	return now, nil, len(now) <= MaxLocks || want.Type == unix.F_UNLCK
+	return now, nil, len(now) <= MaxLocks || want.Type == unix.F_UNLCK && len(now) <= max(len(locks), maxSplitLocks)
 }
 
 // checkLock judges a lock's form and gives an flock its range.
@@ -202,7 +202,7 @@ func (t *txn) setLock(op *Op) refusal {
 		}
 	}
 	now := relock(locks, want)
-	if len(now) > MaxLocks && want.Type != unix.F_UNLCK || t.authorizer != nil && len(now) > max(len(locks), maxSplitLocks) {
+	if len(now) > MaxLocks && want.Type != unix.F_UNLCK || (t.authorizer != nil || t.rules >= splitRules) && len(now) > max(len(locks), maxSplitLocks) {
 		return no(errs.TooLarge, "inode %d has %d locks already", op.Ino, len(locks))
 	}
 	if !slices.Equal(locks, now) {

@@ -99,6 +99,7 @@ func (m *Machine) apply(r pebble.Reader, w pebble.Writer, space Space, index uin
 	if res.Err == 0 && (t.seen != nil || t.count != nil) {
 		t.digest()
 	}
+	t.countOverhead()
 	t.flush()
 	if x := t.indexer; x != nil {
 		res.Due, res.Inline = t.closeIndex(), t.inlineWrites()
@@ -195,6 +196,7 @@ func (t *txn) command(cmd []byte) *Results {
 	if err == nil && c.Rules >= eraRules && c.Era != 0 && t.known().Collections < uint64(c.Era)<<eraShift {
 		t.counts().Collections = uint64(c.Era) << eraShift
 	}
+	t.overheads = err == nil && c.Rules >= overheadRules
 	var res *Results
 	switch {
 	case err != nil:

@@ -101,6 +101,7 @@ type inode struct {
 	Target   string `cbor:"2,keyasint,omitempty"` // of a symlink
 	Linkable bool   `cbor:"3,keyasint,omitempty"` // made by O_TMPFILE and never named
 	Xattrs   uint32 `cbor:"4,keyasint,omitempty"` // number of extended attributes
+	Overhead uint64 `cbor:"5,keyasint,omitempty"` // the bytes with which its extras are counted
 }
 
 // counters is the record of what is counted.
@@ -130,6 +131,8 @@ type counters struct {
 	AlsoPrepared []TxID `cbor:"20,keyasint,omitempty"`
 
 	Mirror Mirror `cbor:"21,keyasint,omitzero"`
+
+	Overhead uint64 `cbor:"30,keyasint,omitempty"` // sum of inode.Overhead
 }
 
 // session is the record of an open session.

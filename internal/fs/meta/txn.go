@@ -13,7 +13,9 @@ type node struct {
 	dirty bool // differs from the state
 	gone  bool // does not exist
 
-	stored OwnerUsage // what it counts for in the state
+	stored      OwnerUsage // what it counts for in the state
+	storedAlloc uint64     // its Attr.Alloc there
+	grown       int64      // plus Attr.Extras: by how much the command has changed its extras
 }
 
 func (n *node) isDir() bool { return n.Attr.Mode&sIFMT == sIFDIR }
@@ -37,6 +39,7 @@ type txn struct {
 	edits    lockEdits
 
 	abandoned bool // see Machine.OnAbandoned
+	overheads bool // the command has overheadRules; a transaction's step lowers rules
 
 	indexer *indexer   // nil: the volume has no index
 	records *recordRun // for the indexer
@@ -74,7 +77,7 @@ func (t *txn) node(ino ids.Inode) *node {
 		rec, found := t.store.inode(ino)
 		n = &node{inode: rec, gone: !found}
 		if found {
-			n.stored = usageOf(&rec.Attr)
+			n.stored, n.storedAlloc, n.grown = usageOf(&rec), rec.Attr.Alloc, -int64(rec.Attr.Extras())
 		}
 		t.nodes[ino] = n
 	}

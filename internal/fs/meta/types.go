@@ -389,8 +389,12 @@ const MaxReserved = 1 << 16
 // one, and the old way stays for entries with lower Rules. So does the version of the protocols
 // (package rpc): a replica of an older program would refuse what the others do. 0 are those of
 // the first release; 2 add lock domains, atomic commands, transactions, the users of client nodes and the boundary of ImagesName.
-// 3 add Attr.TxCtime, Take, FenceJob, KillSetgid, TxKeep, Era, mirrors and the index.
-const Rules = 3
+// 3 add Attr.TxCtime, Take, FenceJob, KillSetgid, TxKeep, Era, mirrors and the index. 4 count overhead, and bound the locks that
+// any node's unlocks leave.
+const Rules = 4
+
+// Rules05 are those of release 0.5, which a leader proposes until the upgrade is finalized.
+const Rules05 = 3
 
 // Reach says where the leases of one session can be, that of the leader's own
 // node. It stands until the next command that says so, of whatever session.

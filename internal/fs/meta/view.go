@@ -251,7 +251,12 @@ type Usage struct {
 
 	Collections uint64 `cbor:"4,keyasint,omitempty"` // number of the last one: see Command.Collect
 	Relocations uint64 `cbor:"5,keyasint,omitempty"` // grows whenever extents may have moved to other blocks
+
+	Overhead uint64 `cbor:"6,keyasint,omitempty"` // of all inodes; a snapshot has none
 }
+
+// Charged returns the bytes that count against the volume's quota.
+func (u Usage) Charged() uint64 { return u.Bytes + u.Overhead }
 
 // Stat returns the exact usage at the reader's moment.
 func (v View) Stat() (u Usage, err error) {
@@ -261,7 +266,7 @@ func (v View) Stat() (u Usage, err error) {
 		return Usage{Inodes: p.Inodes, Bytes: p.Bytes}, nil
 	}
 	c := v.s.counters()
-	return Usage{Inodes: c.Inodes, Bytes: c.Bytes, Retired: c.Retired, Collections: c.Collections, Relocations: c.Relocations}, nil
+	return Usage{Inodes: c.Inodes, Bytes: c.Bytes, Retired: c.Retired, Collections: c.Collections, Relocations: c.Relocations, Overhead: c.Overhead}, nil
 }
 
 // WalkBlocks calls fn for the block of every extent of the volume and of all its

@@ -11,6 +11,8 @@ const (
 
 	// maxSplitLocks bounds the locks of an inode when an unlock splits one.
 	maxSplitLocks = 2 * MaxLocks
+	// splitRules are the first Rules in which that holds for trusted nodes too.
+	splitRules = 4
 )
 
 // MaxClientCachedLocks is the number of a file's locks up to which a client node may change them in its cache. So

@@ -16,6 +16,12 @@ const (
 	Unlimited = math.MaxUint64
 	// MaxExceptions bounds the users of one volume who have limits of their own, so that its settings fit their record.
 	MaxExceptions = 800
+
+	// bytesPerFile is how many bytes of a quota allow one file where no file quota is set. Empty files take about as much
+	// metadata, and would otherwise have no bound.
+	bytesPerFile = 512
+	// leastFiles is how many files the smallest quota allows.
+	leastFiles = 4096
 )
 
 // Amount is a usage or a limit. Files counts inodes of every type, except the volume's root. In a limit, 0 means none.
@@ -117,12 +123,16 @@ type Account struct {
 // Owner returns a user's account. The zero Account is the volume's.
 func Owner(uid uint32) Account { return Account{true, uid} }
 
-// For returns an account's limit.
+// For returns the limit that is enforced on an account. A quota without a file quota implies one.
 func (l Limits) For(a Account) Amount {
+	limit := l.Volume
 	if a.User {
-		return l.Of(a.UID)
+		limit = l.Of(a.UID)
 	}
-	return l.Volume
+	if limit.Bytes != 0 && limit.Files == 0 {
+		limit.Files = max(limit.Bytes/bytesPerFile, leastFiles)
+	}
+	return limit
 }
 
 // Check refuses growth beyond a limit. It allows whatever does not grow, even above the limit.

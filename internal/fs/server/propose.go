@@ -6,6 +6,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/voters"
 	"github.com/unum-os/unum/internal/fs/meta"
 )
@@ -33,7 +34,7 @@ func (p *proposer) propose(ctx context.Context, c *meta.Command) (*meta.Results,
 		}
 	}
 	var client *clientNode
-	if c.Rules, c.Era = meta.Rules, uint32(voters.Era(p.term)); c.Session != 0 {
+	if c.Rules, c.Era = p.cfg.rules(), uint32(voters.Era(p.term)); c.Session != 0 {
 		var node ids.Node
 		if node, c.User, client = p.senderOf(c.Session); c.Seq != 0 {
 			p.count.commits.add(p.cfg.Group, node)
@@ -43,6 +44,14 @@ func (p *proposer) propose(ctx context.Context, c *meta.Command) (*meta.Results,
 		return client.paced(func() (*meta.Results, error) { return p.replicate(ctx, c) })
 	}
 	return p.replicate(ctx, c)
+}
+
+// rules returns the newest meta.Rules that all replicas know.
+func (c *Config) rules() uint8 {
+	if c.Version != nil && !c.Version().Has(clusterversion.VolumeRules) {
+		return meta.Rules05
+	}
+	return meta.Rules
 }
 
 // replicate passes a complete command to the replica, and tells upkeep which chores the command has made due.

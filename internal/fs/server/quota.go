@@ -1,9 +1,11 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"iter"
 	"slices"
+	"syscall"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -33,7 +35,7 @@ func (s State) used(a quota.Account) (quota.Amount, error) {
 			return quota.Amount{Bytes: u.Bytes, Files: u.Inodes}, err
 		}
 		u, err := v.Stat()
-		return quota.Amount{Bytes: u.Bytes, Files: u.Inodes - 1}, err
+		return quota.Amount{Bytes: u.Charged(), Files: u.Inodes - 1}, err
 	})
 }
 
@@ -96,6 +98,43 @@ type grownFile struct {
 	quota.Amount
 	size       uint64
 	uid, links uint32
+	extras     uint64         // see meta.Overhead
+	xattrs     map[string]int // the sizes of those that have been looked up or changed; -1: it does not exist
+	stored     bool           // the volume has it
+}
+
+// xattr returns the size of an extended attribute, or -1. What a new file inherits counts as absent, except its default ACL.
+func (s State) xattr(ino ids.Inode, f *grownFile, name string) int {
+	size, known := f.xattrs[name]
+	if known {
+		return size
+	}
+	size = -1
+	if f.stored { // if it cannot be read, nothing is credited
+		if v, err := read(s, func(v meta.View) ([]byte, error) { return v.GetXattr(ino, name) }); err == nil {
+			size = len(v)
+		}
+	}
+	f.setXattr(name, size)
+	return size
+}
+
+func (f *grownFile) setXattr(name string, size int) {
+	if f.xattrs == nil {
+		f.xattrs = map[string]int{}
+	}
+	f.xattrs[name] = size
+}
+
+// changeXattr is change for OpSetXattr and OpRemoveXattr.
+func (s State) changeXattr(f *grownFile, op *meta.Op) {
+	if old := s.xattr(op.Ino, f, op.Name); old >= 0 {
+		f.extras -= min(f.extras, meta.XattrExtras(op.Name, old))
+	}
+	if f.setXattr(op.Name, -1); op.Kind == meta.OpSetXattr {
+		f.extras += meta.XattrExtras(op.Name, len(op.Value))
+		f.setXattr(op.Name, len(op.Value))
+	}
 }
 
 // growth returns the growth of the named files of the volume, and then of each owner whose files the operations change.
@@ -105,10 +144,16 @@ func (s State) growth(ops iter.Seq[meta.Op], creator uint32) ([]accountGrowth, e
 	before, after := map[quota.Account]quota.Amount{}, map[quota.Account]quota.Amount{}
 	count := func(in map[quota.Account]quota.Amount, f *grownFile) {
 		for _, a := range []quota.Account{{}, quota.Owner(f.uid)} {
-			in[a] = in[a].Plus(f.Amount)
+			in[a] = in[a].Plus(f.Amount).Plus(quota.Amount{Bytes: meta.Overhead(f.extras)})
 		}
 	}
 	files := map[ids.Inode]*grownFile{}
+	parents := map[ids.Inode]*grownFile{} // for the default ACLs of directories that are not among files
+	defaultList := func(dir ids.Inode) int {
+		d := cmp.Or(files[dir], parents[dir], &grownFile{stored: true})
+		parents[dir] = d
+		return max(0, s.xattr(dir, d, meta.DefaultList))
+	}
 	for op := range ops {
 		ino := op.Ino
 		if op.Kind == meta.OpRename {
@@ -118,7 +163,11 @@ func (s State) growth(ops iter.Seq[meta.Op], creator uint32) ([]accountGrowth, e
 			if files[ino] != nil { // the volume chooses the number, or refuses it
 				count(after, files[ino])
 			}
-			files[ino] = &grownFile{Amount: quota.Amount{Files: 1}, uid: op.Uid, links: 1}
+			list := defaultList(op.Parent)
+			files[ino] = &grownFile{Amount: quota.Amount{Files: 1}, uid: op.Uid, links: 1, extras: op.CreateExtras(list)}
+			if list > 0 && op.Mode&syscall.S_IFMT == syscall.S_IFDIR {
+				files[ino].setXattr(meta.DefaultList, list)
+			}
 			continue
 		}
 		f := files[ino]
@@ -126,17 +175,24 @@ func (s State) growth(ops iter.Seq[meta.Op], creator uint32) ([]accountGrowth, e
 		case ino == 0, ino == ino.Volume().Root():
 			continue
 		case f == nil:
-			a, err := s.GetAttr(ino)
+			var extras uint64
+			a, err := read(s, func(v meta.View) (a meta.Attr, err error) {
+				a, extras, err = v.Extras(ino)
+				return a, err
+			})
 			if errs.Has(err, errs.NotFound) {
 				a.Uid = creator
 			} else if err != nil {
 				return nil, err
 			}
-			f = &grownFile{quota.Amount{Bytes: a.Alloc, Files: 1}, a.Size, a.Uid, max(a.Nlink, 1)} // orphans count too
+			f = &grownFile{Amount: quota.Amount{Bytes: a.Alloc, Files: 1}, size: a.Size, uid: a.Uid, extras: extras, stored: true,
+				links: max(a.Nlink, 1)} // orphans count too
 			files[ino] = f
 			count(before, f)
 		}
-		f.change(&op)
+		if f.change(&op); op.Kind == meta.OpSetXattr || op.Kind == meta.OpRemoveXattr {
+			s.changeXattr(f, &op)
+		}
 	}
 	for _, f := range files {
 		if f.links > 0 {
@@ -169,18 +225,20 @@ func (f *grownFile) change(op *meta.Op) {
 			f.uid = op.Uid
 		}
 	case meta.OpLink:
-		f.links++
+		f.links, f.extras = f.links+1, f.extras+meta.LinkExtras
 	case meta.OpRmdir:
 		f.links = 0
 	case meta.OpUnlink:
-		f.links--
+		f.unlink()
 	case meta.OpRename:
 		if op.Flags&meta.RenameExchange == 0 && op.Ino != op.ToIno {
-			f.links--
+			f.unlink()
 		}
 	}
 	f.Bytes = min(f.Bytes, f.size)
 }
+
+func (f *grownFile) unlink() { f.links, f.extras = f.links-1, f.extras-min(f.extras, meta.LinkExtras) }
 
 // overdraft is what a client node has added to an account beyond its quota.
 type overdraft struct {
@@ -199,7 +257,7 @@ func (r *request) admitQuota(q *ApplyRequest, limits quota.Limits) (settle func(
 	state, n := r.s.cfg.State, r.node
 	growth, err := state.growth(func(yield func(meta.Op) bool) {
 		for _, op := range q.Ops { // removals earn no credit, because they may fail
-			if (op.Kind == meta.OpWrite || op.Kind == meta.OpCreate) && !yield(op) {
+			if (op.Kind == meta.OpWrite || op.Kind == meta.OpCreate || op.Kind == meta.OpLink || op.Kind == meta.OpSetXattr) && !yield(op) {
 				return
 			}
 		}
@@ -264,7 +322,7 @@ func (r *request) stat(ctx context.Context, q *StatRequest) (StatReply, error) {
 		return reply, err
 	}
 	_, limits := r.Storage.Room(r.volume())
-	limit := limits.Of(*q.Owner)
+	limit := limits.For(quota.Owner(*q.Owner))
 	if *q.Owner != r.who.UID {
 		one := quota.Amount{Bytes: 1, Files: 1} // as a limit, 0 would mean none
 		left := limit.Minus(reply.Owner).Min(quota.Amount{Bytes: shownBytes, Files: shownFiles})

@@ -218,8 +218,11 @@ func (s State) dropping() ([]meta.Snapshot, error) {
 	return read(s, func(v meta.View) ([]meta.Snapshot, error) { return v.Dropping() })
 }
 
+// totals returns the usage as clients learn it: with the overhead among the bytes, which they compare with the quota.
 func (s State) totals() (meta.Usage, error) {
-	return read(s, func(v meta.View) (meta.Usage, error) { return v.Stat() })
+	u, err := read(s, meta.View.Stat)
+	u.Bytes, u.Overhead = u.Charged(), 0
+	return u, err
 }
 
 func (s State) losses(id ids.Session) (map[ids.Inode]meta.Loss, error) {

@@ -202,7 +202,7 @@ func (sv *Service) describe(ctx context.Context, all []state.Volume, snapshots b
 	for i, room := range out {
 		s, answered := stats[all[i].ID]
 		if answered {
-			room.Volume.Leader, room.Volume.Files, room.Volume.Bytes = uint64(s.Leader), s.Usage.Inodes-1, s.Usage.Bytes
+			room.Volume.Leader, room.Volume.Files, room.Volume.Bytes = uint64(s.Leader), s.Usage.Inodes-1, s.Usage.Charged()
 		} else {
 			s.Voters, s.Partial = all[i].Placement.Voters, true
 		}
