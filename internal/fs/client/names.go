@@ -96,6 +96,8 @@ func (ns *namespace) create(ctx context.Context, req vfs.Request, op meta.Op, op
 	if in, unpin, a, done, err := ns.createLocal(ctx, req, parent, op, open); done || err != nil {
 		if !done {
 			unpin = func() {}
+		} else if op.Target != "" {
+			ns.inodes.cfg.totals.bulk.note(in)
 		}
 		return in, unpin, a, err
 	}
@@ -460,6 +462,7 @@ func (c *Client) readlink(ctx context.Context, ino ids.Inode, flags uint32) (str
 		in.target = r.Target
 	}
 	in.mu.Unlock()
+	c.cfg.totals.bulk.note(in)
 	return r.Target, nil
 }
 

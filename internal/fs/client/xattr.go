@@ -53,6 +53,7 @@ func (lh *leaseHolder) loadXattrs(ctx context.Context, in *inode) ([]string, map
 		in.xattr.set(r.Names, values)
 	}
 	in.mu.Unlock()
+	lh.cfg.totals.bulk.note(in)
 	return r.Names, values, nil
 }
 
@@ -116,6 +117,7 @@ func (ns *namespace) changeXattr(ctx context.Context, req vfs.Request, op meta.O
 		return err
 	}
 	if done { // the kernel might apply an older attribute reply that another program has not processed yet
+		ns.inodes.cfg.totals.bulk.note(in)
 		return ns.kernel.invalidate(in, -1, 0)
 	}
 	var m effects
