@@ -108,7 +108,7 @@ func see(t fataler, v View) image {
 	im := image{inodes: map[ids.Inode]sight{}, refs: map[ref]bool{}}
 	im.usage, err = v.Stat()
 	must(err)
-	im.usage.Collections, im.usage.Relocations = 0, 0
+	im.usage.Collections, im.usage.Relocations, im.usage.Overhead = 0, 0, 0 // a snapshot records none of these
 	var walk func(ino ids.Inode)
 	walk = func(ino ids.Inode) {
 		if _, ok := im.inodes[ino]; ok {
