@@ -155,7 +155,7 @@ func Join(ctx context.Context, cfg Config, addr, token string) (err error) {
 		}
 	}
 	q := access.JoinRequest{Secret: tok.Secret, CSR: csr, Hostname: cfg.Hostname, Addr: self, Role: cfg.Role, Labels: cfg.Labels, Newest: clusterversion.Newest}
-	b, trust, err := rpc.JoinAt(ctx, cfg.Clock, to, tok, wire.MustMarshal(q))
+	b, trust, err := rpc.JoinAt(ctx, cfg.Network, cfg.Clock, to, tok, wire.MustMarshal(q))
 	if errs.Has(err, errs.Unauthorized) {
 		return &errs.Error{Op: "join", Subject: addr, Class: errs.Unauthorized, Err: err, Remedy: "unum token on a machine of that cluster, to get a new token"}
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/rpc"
 	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/job/logs"
 	"github.com/unum-os/unum/internal/job/migrate"
 	settings "github.com/unum-os/unum/internal/member/config"
@@ -81,6 +82,10 @@ type Config struct {
 	// FS is the disk on which Dir lies, all of it but the output of jobs; nil: the
 	// machine's.
 	FS disk.FS
+	// Network reaches the other nodes; nil: the machine's.
+	Network rpc.Network
+	// Memory replaces the memory that a mount keeps for the next daemon. Only a Headless node has one.
+	Memory *fusefs.Memory
 	// Clock gives the time of day by which certificates and tokens end and jobs
 	// begin; nil: the machine's, or what ClockFile says.
 	Clock clock.Clock
@@ -106,6 +111,9 @@ func (c *Config) grace() time.Duration {
 func (c *Config) ready() error {
 	if c.FS == nil {
 		c.FS = disk.Real
+	}
+	if c.Network == nil {
+		c.Network = rpc.TCP
 	}
 	c.Hostname = printable.String(c.Hostname)
 	if c.Clock != nil {

@@ -53,7 +53,9 @@ func (f *fileParts) open(undo *cleanup, above fileHooks) (err error) {
 	if err := f.openAccounts(above); err != nil {
 		return err
 	}
-	if f.kept, err = fusefs.Inherit(cfg.Mount, f.owner(), f.log("fusefs")); err != nil {
+	if cfg.Memory != nil {
+		f.kept = fusefs.WithoutMount(cfg.Memory)
+	} else if f.kept, err = fusefs.Inherit(cfg.Mount, f.owner(), f.log("fusefs")); err != nil {
 		return err
 	}
 	undo.add(f.kept.Close)

@@ -96,7 +96,7 @@ func (m *memberParts) openEndpoints(undo *cleanup) (err error) {
 		servers = func() []ids.Node { return m.tracker.Servers() }
 	}
 	m.ep, err = rpc.New(rpc.Config{Self: m.id, Cert: m.holder, ListenAddr: members.ListenAddr(m.file.Addr()), Clock: m.cfg.Clock, Log: m.log("rpc"),
-		Servers: servers, Greeter: &m.guard, Patience: func() time.Duration { return m.catalog.Patience() },
+		Network: m.cfg.Network, Servers: servers, Greeter: &m.guard, Patience: func() time.Duration { return m.catalog.Patience() },
 		Resolve: func(p ids.Node) []string { return m.addrs.Resolve(p) },
 		Found:   func(p ids.Node, addr string) { m.addrs.Hint(p, addr) },
 		Allowed: func(p pki.Peer) bool { return m.gate.Allow(p) },

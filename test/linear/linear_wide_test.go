@@ -24,8 +24,8 @@ const (
 
 func linWide(i int) string { return fmt.Sprintf("rw@%d", (2*i+1)*linWideReach) }
 
-// linPutWide writes a wide register. The value decides the range.
-func linPutWide(r linRegister, v uint64, sync bool) error {
+// linWideWrite returns the write that gives a wide register a value, which also decides the range.
+func linWideWrite(r linRegister, v uint64) (data []byte, offset int64) {
 	rng := rand.New(rand.NewPCG(v, 3))
 	words := 4 << 10 / 8
 	switch n := rng.IntN(32); {
@@ -34,9 +34,14 @@ func linPutWide(r linRegister, v uint64, sync bool) error {
 	case n < 12:
 		words = (40<<10 + rng.IntN(472<<10)) / 8
 	}
-	b := bytes.Repeat(endian.LittleEndian.AppendUint64(nil, v), words)
+	return bytes.Repeat(endian.LittleEndian.AppendUint64(nil, v), words), r.offset - 8*int64(rng.IntN(words))
+}
+
+// linPutWide writes a wide register.
+func linPutWide(r linRegister, v uint64, sync bool) error {
+	b, offset := linWideWrite(r, v)
 	return linOpen(r.path, unix.O_CREAT|unix.O_WRONLY, func(fd int) error {
-		n, err := unix.Pwrite(fd, b, r.offset-8*int64(rng.IntN(words)))
+		n, err := unix.Pwrite(fd, b, offset)
 		if err == nil && n != len(b) {
 			err = unix.EMSGSIZE
 		}

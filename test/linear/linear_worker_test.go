@@ -235,7 +235,10 @@ func linWorker(args []string) int {
 	}()
 	var wg sync.WaitGroup
 	for i := range linClients {
-		wg.Go(func() { w.client(w.first + i) })
+		wg.Go(func() {
+			debug.SetPanicOnFault(true) // a mapping may lose its file
+			linWorkload{from: w.from, tick: linTick, epoch: linEpoch, cells: w.cells, wide: w.wide, stop: w.stop}.client(w, w.first+i)
+		})
 	}
 	wg.Go(func() { recLook(w.stop, ids.Volume(*volume).Group()) })
 	wg.Wait()
@@ -254,110 +257,26 @@ func linReadWorker(args []string) int {
 		return 2
 	}
 	n := 0
-	read := func(key, kind string, name int) {
-		n++
-		op := linOp{Client: w.first, N: n, Key: key, Kind: kind, Name: name}
-		w.do(&op)
-	}
 	for e := range *epochs {
 		// No operation has begun in an epoch that a paused machine has skipped, or that began after the load had ended.
 		if err := w.prepare(int64(e)); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			return 1
 		}
-		for i := range linRegisters {
-			read(fmt.Sprintf("e%d/r%d", e, i), linRead, 0)
+		for _, op := range linFinalReads(e) {
+			n++
+			op.Client, op.N = w.first, n
+			w.do(&op)
 		}
-		for i := range linCells {
-			read(fmt.Sprintf("e%d/%s", e, linCell(i)), linRead, 0)
-		}
-		for i := range linWides {
-			read(fmt.Sprintf("e%d/%s", e, linWide(i)), linRead, 0)
-		}
-		for i := range linDirs {
-			read(fmt.Sprintf("e%d/d", e), linList, i)
-		}
-		read(fmt.Sprintf("e%d/a", e), linTail, 0)
 	}
 	return 0
 }
 
-// client does operations: of those that begin together most are on one key, and renames
-// of one name mostly to one other.
-func (w *linWork) client(id int) {
-	debug.SetPanicOnFault(true) // a mapping may lose its file
-	rng := rand.New(rand.NewPCG(uint64(id), 1))
-	keys := []string{"r0", "r1", "rp", "d", "d", "a", "l0", "l1"}
-	if w.cells {
-		keys = []string{"rp"}
-	}
-	for n := 0; ; {
-		now := harness.MonotonicNow()
-		tick := now/int64(linTick) + 1
-		select {
-		case <-w.stop:
-			return
-		case <-time.After(time.Duration(tick*int64(linTick) - now)): // the load's pace
-		}
-		aim := rand.New(rand.NewPCG(uint64(tick), 2)) // the same in all clients
-		key, name, other := keys[aim.IntN(len(keys))], aim.IntN(linEntries), 1+aim.IntN(linEntries-1)
-		if rng.IntN(4) == 0 {
-			key, name, other = keys[rng.IntN(len(keys))], rng.IntN(linEntries), 1+rng.IntN(linEntries-1)
-		}
-		other = (name + other) % linEntries
-		claim := aim.IntN(3) == 0 // who is at the names renames
-		for range 1 + rng.IntN(2) {
-			epoch := (harness.MonotonicNow() - w.from) / int64(linEpoch)
-			n++
-			op := linOp{Client: id, N: n, Key: fmt.Sprintf("e%d/%s", epoch, key)}
-			switch key[0] {
-			case 'r':
-				op.Kind = []string{linWrite, linWrite, linRead, linRead, linStore, linLoad}[rng.IntN(6)]
-				op.Kept = op.Kind == linRead && rng.IntN(2) == 0
-				if key == "rp" {
-					op.Key = fmt.Sprintf("e%d/%s", epoch, linCell(rng.IntN(linCells)))
-					if op.Kind == linWrite && rng.IntN(2) == 0 {
-						op.Kind = linStore
-					}
-				}
-				if w.wide && key == "r1" && op.Kind != linStore && op.Kind != linLoad && rng.IntN(2) == 0 {
-					op.Key = fmt.Sprintf("e%d/%s", epoch, linWide(rng.IntN(linWides)))
-				}
-				if op.Kind == linStore {
-					op.By = []string{"", linByMunmap, linBySyncfs}[rng.IntN(3)]
-				}
-			case 'd':
-				op.Kind = []string{linCreate, linCreate, linUnlink, linStat, linStat, linRename, linRename, linLink, linList}[rng.IntN(9)]
-				if claim { // they meet at any moment of it
-					op.Kind = linRename
-					time.Sleep(time.Duration(rng.Int64N(int64(linTick / 4))))
-				}
-				switch op.Name = name; op.Kind {
-				case linRename:
-					op.To = other
-				case linLink:
-					w.link(&op, epoch, other)
-					n++
-					continue
-				case linList:
-					op.Name /= linNames
-				}
-			case 'a':
-				op.Kind = []string{linAppend, linTail}[rng.IntN(2)]
-			case 'l':
-				w.hold(&op, epoch, int(key[1]-'0'), rng)
-				n++
-				continue
-			}
-			switch op.Kind {
-			case linWrite, linStore, linAppend:
-				op.Value = uint64(id+1)<<32 | uint64(n)
-				op.Sync = rng.IntN(3) == 0
-			}
-			if w.begin(&op, epoch) {
-				w.do(&op)
-			}
-		}
+func (w *linWork) now() int64 { return harness.MonotonicNow() }
+
+func (w *linWork) perform(op *linOp, epoch int64) {
+	if w.begin(op, epoch) {
+		w.do(op)
 	}
 }
 

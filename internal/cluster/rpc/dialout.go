@@ -91,7 +91,7 @@ func (p *peer) absence() error {
 
 // dialStaggered starts a connection every synEvery, to each address in turn, and returns the first that is
 // established. It fails when all that it has started have failed.
-func dialStaggered(ctx context.Context, addrs []string) (net.Conn, string, error) {
+func dialStaggered(ctx context.Context, network Network, addrs []string) (net.Conn, string, error) {
 	type result struct {
 		conn net.Conn
 		addr string
@@ -106,7 +106,7 @@ func dialStaggered(ctx context.Context, addrs []string) (net.Conn, string, error
 		addr := addrs[started%len(addrs)]
 		started++
 		go func() {
-			c, err := (&net.Dialer{}).DialContext(ctx, "tcp", addr)
+			c, err := network.Dial(ctx, addr)
 			select {
 			case results <- result{c, addr, err}:
 			case <-done:

@@ -41,6 +41,7 @@ type Config struct {
 	Listener net.Listener // taken over; if nil, New listens on ListenAddr (host:port)
 	// ListenAddr is used if Listener is nil.
 	ListenAddr string
+	Network    Network // nil: TCP
 	// Servers is set on a client node. The endpoint then opens no listener, and stays connected to the listed
 	// nodes so that their calls reach it. Any other node can call only while the client uses it. It must be quick.
 	Servers func() []ids.Node
@@ -150,10 +151,13 @@ func New(cfg Config) (*Endpoint, error) {
 	if cfg.Clock == nil {
 		cfg.Clock = clock.Real
 	}
+	if cfg.Network == nil {
+		cfg.Network = TCP
+	}
 	lis := cfg.Listener
 	if lis == nil && cfg.Servers == nil {
 		var err error
-		if lis, err = net.Listen("tcp", cfg.ListenAddr); err != nil {
+		if lis, err = cfg.Network.Listen(cfg.ListenAddr); err != nil {
 			return nil, errs.Wrap(err, "listen", cfg.ListenAddr)
 		}
 	}

@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"context"
 	"net"
 	"slices"
 	"strconv"
@@ -198,7 +199,9 @@ func (e *Endpoint) incumbentAnswers(p pki.Peer, newStart uint64, taken string) b
 // probe returns the status of a peer that answers at addr within probeLimit, or the zero Status.
 func (e *Endpoint) probe(p pki.Peer, addr string) lineage.Status {
 	deadline := time.Now().Add(probeLimit)
-	c, err := (&net.Dialer{Deadline: deadline}).DialContext(e.ctx, "tcp", addr)
+	dialing, cancel := context.WithDeadline(e.ctx, deadline)
+	defer cancel()
+	c, err := e.cfg.Network.Dial(dialing, addr)
 	if err != nil {
 		return lineage.Status{}
 	}

@@ -422,9 +422,9 @@ func (e *Endpoint) connect(to ids.Node, addrs []string, kind laneKind, fails int
 	var c net.Conn
 	var err error
 	if e.dialsOnly() {
-		c, addr, err = dialStaggered(ctx, addrs)
+		c, addr, err = dialStaggered(ctx, e.cfg.Network, addrs)
 	} else {
-		c, err = (&net.Dialer{}).DialContext(ctx, "tcp", addr)
+		c, err = e.cfg.Network.Dial(ctx, addr)
 	}
 	if err != nil {
 		return nil, nil, errs.E(errs.Unavailable, "connect", whom, "%w", err)

@@ -336,11 +336,11 @@ func (e *Endpoint) serveJoin(c net.Conn, conn *tls.Conn) {
 // authority with the fingerprint; before it has, it is told nothing. With an error the
 // authority comes if it is the server's answer.
 func Join(ctx context.Context, addr string, authority [32]byte, req []byte) ([]byte, *pki.Trust, error) {
-	return JoinAt(ctx, clock.Real, addr, pki.Token{Authority: authority}, req)
+	return JoinAt(ctx, TCP, clock.Real, addr, pki.Token{Authority: authority}, req)
 }
 
-// JoinAt is Join by another clock than the machine's.
-func JoinAt(ctx context.Context, clk clock.Clock, addr string, token pki.Token, req []byte) ([]byte, *pki.Trust, error) {
+// JoinAt is Join for another network and clock than the machine's.
+func JoinAt(ctx context.Context, network Network, clk clock.Clock, addr string, token pki.Token, req []byte) ([]byte, *pki.Trust, error) {
 	ctx, cancel := context.WithTimeout(ctx, joinLimit)
 	defer cancel()
 	fail := func(err error) ([]byte, *pki.Trust, error) {
@@ -355,11 +355,11 @@ func JoinAt(ctx context.Context, clk clock.Clock, addr string, token pki.Token, 
 		}
 		return nil, nil, errs.E(errs.Unavailable, "join", addr, "%w", err)
 	}
-	conn, trust, err := knock(ctx, clk, addr, token, alpnJoin)
+	conn, trust, err := knock(ctx, network, clk, addr, token, alpnJoin)
 	if otherVersion(err) {
 		other := &OtherVersion{Here: alpnJoin}
 		for _, old := range earlier(alpnJoin) { // one at a time: the door opens for nothing else
-			if c, _, err := knock(ctx, clk, addr, token, old); err == nil {
+			if c, _, err := knock(ctx, network, clk, addr, token, old); err == nil {
 				c.NetConn().Close()
 				other.There = old
 				break
@@ -390,8 +390,8 @@ func JoinAt(ctx context.Context, clk clock.Clock, addr string, token pki.Token, 
 }
 
 // knock connects to the join handler of a node that shows the authority, and returns that.
-func knock(ctx context.Context, clk clock.Clock, addr string, token pki.Token, protocol string) (*tls.Conn, *pki.Trust, error) {
-	c, err := (&net.Dialer{}).DialContext(ctx, "tcp", addr)
+func knock(ctx context.Context, network Network, clk clock.Clock, addr string, token pki.Token, protocol string) (*tls.Conn, *pki.Trust, error) {
+	c, err := network.Dial(ctx, addr)
 	if err != nil {
 		return nil, nil, err
 	}

@@ -64,8 +64,8 @@ type backlog struct {
 	// batches would cut the later ones ever smaller.
 	namesDue *time.Timer
 
-	reserving atomic.Bool // more inode numbers are being reserved in the background
-	numbering sync.Mutex  // serializes reservations
+	reserving atomic.Bool   // more inode numbers are being reserved in the background
+	numbering chan struct{} // a semaphore of one, held while numbers are reserved
 
 	mu      sync.Mutex
 	journal journal.Journal
@@ -74,7 +74,8 @@ type backlog struct {
 }
 
 func newBacklog(cfg *Config, sess *session.Session, inodes *inodeTable) *backlog {
-	bl := &backlog{cfg: cfg, sess: sess, inodes: inodes, turn: make(chan struct{}, 1), urgent: make(chan struct{}, 1), log: cfg.Memory.Log(uint64(cfg.Group))}
+	bl := &backlog{cfg: cfg, sess: sess, inodes: inodes, turn: make(chan struct{}, 1), urgent: make(chan struct{}, 1),
+		numbering: make(chan struct{}, 1), log: cfg.Memory.Log(uint64(cfg.Group))}
 	bl.bytes.total = &cfg.totals.dirty
 	volume, _ := cfg.Group.Volume()
 	bl.ledger = cfg.authors.NewLedger(volume)

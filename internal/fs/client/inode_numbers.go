@@ -50,8 +50,10 @@ func (bl *backlog) getNumbers(ctx context.Context, req vfs.Request) bool {
 	if err != nil {
 		return false
 	}
-	bl.numbering.Lock() // ranges are used in the order of their reservation
-	defer bl.numbering.Unlock()
+	if bl.sess.Acquire(ctx, bl.numbering, "the leader does not answer") != nil { // ranges are used in the order of their reservation
+		return false
+	}
+	defer func() { <-bl.numbering }()
 	r, _, _, err := bl.sess.Apply(ctx, req, s, []meta.Op{{Kind: meta.OpReserve, Len: reserveNumbers}}, session.Options{})
 	if err != nil || r.Results[0].Err != 0 {
 		bl.cfg.Log.Warn("cannot reserve inode numbers", "err", err)

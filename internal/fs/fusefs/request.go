@@ -126,18 +126,6 @@ func (r *request) Lend(buf, data []byte) bool {
 	return true
 }
 
-// Resend returns a request of root as the kernel sends it again, with the progress that previous
-// processes recorded in m. It is for tests.
-func (m *Memory) Resend(unique uint64) vfs.Request {
-	r := &request{head: head{unique: unique}, resent: true, memory: m}
-	for _, s := range m.Requests() {
-		if s[1].Load() == unique {
-			r.slot, r.begun = s, true
-		}
-	}
-	return r.forTree()
-}
-
 // Requests returns what an earlier process has noted of the requests that it left
 // unanswered: slots with the unique number and both words, from the second on. They
 // are freed when that is over.
@@ -180,6 +168,11 @@ func (t *requestTable) leave(r *request) {
 	if timer != nil {
 		timer.Stop()
 	}
+	r.finish()
+}
+
+// finish follows the reply.
+func (r *request) finish() {
 	r.answered.Store(true)
 	r.cancel()
 	r.memory.Free(r.slot)

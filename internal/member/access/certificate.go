@@ -134,7 +134,7 @@ func (ce *Certificate) renewAt(ctx context.Context, csr []byte, doors []string) 
 		kctx, cancel := context.WithTimeout(ctx, EndpointLimit)
 		var b []byte
 		var ours *pki.Trust
-		b, ours, err = rpc.JoinAt(kctx, ce.cfg.Clock, addr, pki.Token{Authority: ce.cfg.Holder.Trust().Fingerprint()}, q)
+		b, ours, err = rpc.JoinAt(kctx, ce.cfg.RPC.Network(), ce.cfg.Clock, addr, pki.Token{Authority: ce.cfg.Holder.Trust().Fingerprint()}, q)
 		cancel()
 		if ours == nil && errs.Has(err, errs.Unauthorized) { // one of another cluster, who knows nothing of this node
 			err = errs.E(errs.Unavailable, "renew certificate", ce.cfg.Self.String(), "%s", errs.Line(err))

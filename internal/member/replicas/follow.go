@@ -28,9 +28,9 @@ const (
 func (rs *Set) Follow(ctx context.Context) error {
 	var version uint64
 	known, pending := map[ids.Volume]bool{}, map[ids.Volume]bool{}
-	rs.changing.Lock()
+	rs.changing <- struct{}{}
 	maps.Copy(known, rs.unopened)
-	rs.changing.Unlock()
+	<-rs.changing
 	for ctx.Err() == nil {
 		wake := rs.cfg.Catalog.Changed()
 		changed, next, all := rs.cfg.Catalog.VolumesChanged(version)
@@ -90,9 +90,9 @@ func (rs *Set) follow(ctx context.Context, pending map[ids.Volume]bool) (failed 
 		if ctx.Err() != nil {
 			return failed
 		}
-		rs.changing.Lock()
+		rs.changing <- struct{}{}
 		differs, err := rs.followLocally(ctx, id)
-		rs.changing.Unlock()
+		<-rs.changing
 		switch {
 		case err != nil:
 			failed = errors.Join(failed, err)
@@ -104,9 +104,9 @@ func (rs *Set) follow(ctx context.Context, pending map[ids.Volume]bool) (failed 
 		}
 	}
 	for batch := range slices.Chunk(differing, followBatch) {
-		rs.changing.Lock()
+		rs.changing <- struct{}{}
 		done, err := rs.followConfirmed(ctx, batch)
-		rs.changing.Unlock()
+		<-rs.changing
 		for _, id := range done {
 			delete(pending, id)
 		}
@@ -296,8 +296,12 @@ func (rs *Set) servePrepare(ctx context.Context, _ ids.Node, req, _ []byte) (_ a
 	if err := wire.Unmarshal(req, &v); err != nil {
 		return nil, nil, err
 	}
-	rs.changing.Lock()
-	defer rs.changing.Unlock()
+	select {
+	case rs.changing <- struct{}{}:
+	case <-ctx.Done():
+		return nil, nil, errs.E(errs.Timeout, "", "", "%v is still changing other replicas", rs.cfg.Self)
+	}
+	defer func() { <-rs.changing }()
 	if rs.replica(v.Group()) == nil {
 		_, err = rs.followConfirmed(ctx, []ids.Volume{v})
 	}

@@ -49,7 +49,7 @@ type Set struct {
 	presence presence
 	census   census
 
-	changing sync.Mutex          // serializes the creation and erasure of replicas
+	changing chan struct{}       // a semaphore of one for the creation and erasure of replicas
 	unopened map[ids.Volume]bool // replicas on the disk
 
 	mu      sync.Mutex
@@ -70,7 +70,7 @@ type replica struct {
 
 // New creates the Set.
 func New(cfg Config) *Set {
-	return &Set{cfg: cfg, missed: MissedFences{wanted: notify.NewSignal()}, unopened: map[ids.Volume]bool{}, open: map[ids.Group]*replica{}}
+	return &Set{cfg: cfg, changing: make(chan struct{}, 1), missed: MissedFences{wanted: notify.NewSignal()}, unopened: map[ids.Volume]bool{}, open: map[ids.Group]*replica{}}
 }
 
 // Open opens the Raft host with the replica of the cluster state, and that of the root volume if there is one. It calls
