@@ -26,7 +26,7 @@ func lostCommand() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "lost",
 		Short: "List, restore and drop changes that this node could not flush or has discarded",
-		Long: `When a node is cut off for more than five seconds, other nodes may take over the
+		Long: `When a node is cut off for more than 90 seconds, other nodes may take over the
 files it was changing. If they do, or if the volume's leader changes meanwhile, the
 node cannot flush its unsynced writes, and its programs get an I/O error on those
 files. Otherwise the node resumes and loses nothing.

@@ -93,7 +93,7 @@ the cheapest node: the one where it is slowed least and slows other jobs least.`
 		root.AddCommand(cmds...)
 	}
 	group("cluster", "Set up a cluster", upCommand(), tokenCommand(), joinCommand(), witnessCommand(), allowOldDaemon(downCommand()),
-		leaveCommand(), removeCommand(), rekeyCommand(), recoverCommand(), patienceCommand(), maintenanceCommand(), allowOldDaemon(upgradeCommand()), diskCommand(),
+		leaveCommand(), removeCommand(), fenceCommand(), rekeyCommand(), recoverCommand(), patienceCommand(), maintenanceCommand(), allowOldDaemon(upgradeCommand()), diskCommand(),
 		allowOldDaemon(lab.Command(labHooks())))
 	group("jobs", "Run and control jobs", append(lightCommands(), eachCommand(), psCommand(), logsCommand(),
 		attachCommand(), waitCommand(), killCommand(), checkpointCommand(), restoreCommand(), imagecmd.Command())...)

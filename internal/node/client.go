@@ -70,7 +70,7 @@ func (c *clientParts) openUserFiles(u *usermount.User, kept *fusefs.Keep) (*user
 		}
 	}
 	files := client.NewTree(client.Config{Self: c.id, Peers: storage, Members: c.catalog.StorageNodes, Own: configure, IsMirror: c.catalog.IsMirror,
-		Memory: kept.Memory, Lost: kept.Lost, Log: c.log("fileclient"), SetAside: quarantine, Patience: c.filePatience}, c.catalog.AwaitVolume)
+		Memory: kept.Memory, Lost: kept.Lost, Log: c.log("fileclient"), SetAside: quarantine, Tell: c.tellUser, Patience: c.filePatience}, c.catalog.AwaitVolume)
 	local, err := c.openOffline(u, files, kept.Memory)
 	if err != nil {
 		return nil, err

@@ -98,9 +98,9 @@ type Config struct {
 	fold  time.Duration  // server.Config.FoldAfter; likewise
 }
 
-// grace returns the members.Tracker.Grace that a lab's environment asks for, or 0.
-func (c *Config) grace() time.Duration {
-	d, err := time.ParseDuration(os.Getenv("UNUM_LAB_GRACE"))
+// labDuration returns the duration in a variable of a lab's environment, or 0.
+func (c *Config) labDuration(variable string) time.Duration {
+	d, err := time.ParseDuration(os.Getenv(variable))
 	if c.ClockFile == "" || err != nil {
 		return 0
 	}

@@ -26,7 +26,8 @@ import (
 // fileParts are a server node's file system client, and what works on volumes through it.
 type fileParts struct {
 	*memberParts
-	store *storeParts
+	store    *storeParts
+	tellUser func(localUID uint32, text string)
 
 	people     *idmapfs.Ledger
 	accounts   *access.Accounts
@@ -62,6 +63,7 @@ func (f *fileParts) open(undo *cleanup, above fileHooks) (err error) {
 	f.tree = client.NewTree(client.Config{Self: f.id, Peers: f.ep, Own: s.space.Configure, Memory: f.kept.Memory, Lost: f.kept.Lost, IsMirror: f.catalog.IsMirror,
 		Members: f.catalog.StorageNodes, Used: s.space.Used, Storing: f.layout.Writable, Log: f.log("fileclient"), Patience: f.filePatience,
 		Fenced:     func() { f.remote.Fenced() },
+		Tell:       f.tellUser,
 		Contention: &f.contention, SetAside: s.lostChanges.Keep, Evict: func(why string) { f.rollback.Lost(); above.evictJobs(why) }}, f.catalog.FindVolume)
 	f.direct = inproc.New(f.tree)
 	f.rollback = rollback.New(rollback.Config{Self: f.id, Client: f.tree, Direct: f.direct, FS: cfg.FS, File: cfg.dir().Join(datadir.FileFollowed),

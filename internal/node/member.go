@@ -143,7 +143,7 @@ func (m *memberParts) openCluster(above memberHooks) (err error) {
 		Self: m.id, Role: m.file.Role, Log: m.cfg.Log, File: m.file, RPC: m.ep, Gossip: m.gossip, Catalog: m.catalog,
 		Replicas: m.replicas, Clock: m.cfg.Clock, Changed: m.wake.Notify,
 	})
-	if grace := m.cfg.grace(); grace > 0 {
+	if grace := m.cfg.labDuration("UNUM_LAB_GRACE"); grace > 0 {
 		m.tracker.Grace = grace
 	}
 	m.addrs = members.NewAddresses(members.AddressesConfig{

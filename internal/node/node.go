@@ -76,6 +76,7 @@ func Open(cfg Config) (*Node, error) {
 			return apiserver.NewNode(n.apiConfig()).Loads(ctx, &api.LoadsRequest{})
 		},
 	})
+	n.fs.tellUser = n.client.tellUser
 	var undo cleanup
 	if err := n.open(&undo); err != nil {
 		for _, f := range slices.Backward(undo) {

@@ -132,10 +132,11 @@ func (s *storeParts) openFileServers() {
 		m, known := s.catalog.Known()[p]
 		return known && !m.State.Belongs()
 	}, s.log("fileserver"))
-	s.servers.FoldAfter = s.cfg.fold
+	s.servers.FoldAfter, s.servers.Reservation = s.cfg.fold, s.cfg.labDuration("UNUM_LAB_RESERVATION")
 	s.servers.ConfirmWith(s.confirmLeadership)
 	s.servers.Patience, s.servers.Missed, s.servers.Version = s.catalog.Patience, s.replicas.Missed(), s.catalog.Version
-	s.servers.ServeClients(server.Clients{Gate: s.visitors.Gate(), Storage: s.space.ForClients(), Secret: s.key})
+	s.servers.ServeClients(server.Clients{Gate: s.visitors.Gate(), Storage: s.space.ForClients(), Secret: s.key,
+		Offline: func(v ids.Volume) bool { return s.catalog.Settings(v).Offline }})
 	if root := s.replicas.Root(); root != nil {
 		s.serveReplica(root)
 	}

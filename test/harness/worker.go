@@ -9,6 +9,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/unum-os/unum/internal/fs/server"
 )
 
 // Workers holds the programs that a test binary can run inside a node, where the lab's /unum is. Packages register theirs in init.
@@ -27,6 +29,9 @@ func Main(m *testing.M) {
 		}
 		os.Exit(worker(os.Args[1:]))
 	}
+	if os.Getenv(reservationVariable) == "" { // most tests use a dead node's files at once, and check what happens then
+		os.Setenv(reservationVariable, server.Term.String())
+	}
 	// Nodes have a private /tmp, but must see this binary and the tests' temporary directories.
 	os.Setenv("GOTMPDIR", SharedTmp)
 	if self, _ := os.Executable(); strings.HasPrefix(self, "/tmp/") {
@@ -35,6 +40,11 @@ func Main(m *testing.M) {
 	}
 	os.Exit(m.Run())
 }
+
+const reservationVariable = "UNUM_LAB_RESERVATION"
+
+// RealReservation, passed to UpWith, makes a lab reserve an unresponsive node's files for as long as real clusters do.
+var RealReservation = reservationVariable + "=" + server.Reservation.String()
 
 // Worker returns the command that runs a worker on a node. The caller connects its standard streams.
 func (c *Cluster) Worker(node, name string, args ...string) *exec.Cmd {

@@ -48,6 +48,7 @@ const (
 	Deadlock            // to wait for a file lock would be for ever
 	BlockTooOld         // a block that was stored so long ago may be gone: store it again
 	Quota               // the quota of a file's owner is used up
+	Reserved            // an unresponsive node keeps the file for a while: ask again
 	numClasses
 )
 
@@ -108,6 +109,7 @@ var table = [numClasses]struct {
 	TooManyLinks:  {"too many links", syscall.EMLINK, codeFailedPrecondition},
 	Deadlock:      {"deadlock", syscall.EDEADLK, codeAborted},
 	Quota:         {"quota exceeded", syscall.EDQUOT, codeResourceExhausted},
+	Reserved:      {"reserved for an unresponsive node", syscall.EIO, codeUnavailable},
 	BlockTooOld:   {"block stored too long ago", syscall.EIO, codeAborted},
 }
 

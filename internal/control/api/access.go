@@ -28,6 +28,7 @@ var access = map[string]rule{
 	Node_Revoke_FullMethodName:      admin("sudo unum token revoke ID"),
 	Node_Leave_FullMethodName:       admin("sudo unum leave"),
 	Node_Remove_FullMethodName:      admin("sudo unum remove NODE"),
+	Node_Fence_FullMethodName:       admin("sudo unum fence NODE"),
 	Node_Recover_FullMethodName:     admin("sudo unum recover NODE..."),
 	Node_Meet_FullMethodName:        admin("sudo unum up --peer ADDR"),
 	Node_HandOver_FullMethodName:    admin("sudo unum down --keep"),

@@ -138,7 +138,7 @@ func (x Job_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Job_State.Descriptor instead.
 func (Job_State) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{49, 0}
+	return file_unum_proto_rawDescGZIP(), []int{51, 0}
 }
 
 // Target selects the processes of a queued job that get the signal. Only DEFAULT can cancel the job.
@@ -194,7 +194,7 @@ func (x KillRequest_Target) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use KillRequest_Target.Descriptor instead.
 func (KillRequest_Target) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{52, 0}
+	return file_unum_proto_rawDescGZIP(), []int{54, 0}
 }
 
 type Dependency_Condition int32
@@ -249,7 +249,7 @@ func (x Dependency_Condition) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Dependency_Condition.Descriptor instead.
 func (Dependency_Condition) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{157, 0}
+	return file_unum_proto_rawDescGZIP(), []int{159, 0}
 }
 
 type QueueEntry_State int32
@@ -322,7 +322,7 @@ func (x QueueEntry_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use QueueEntry_State.Descriptor instead.
 func (QueueEntry_State) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{165, 0}
+	return file_unum_proto_rawDescGZIP(), []int{167, 0}
 }
 
 type Step_State int32
@@ -383,7 +383,7 @@ func (x Step_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Step_State.Descriptor instead.
 func (Step_State) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{167, 0}
+	return file_unum_proto_rawDescGZIP(), []int{169, 0}
 }
 
 type ChangeSiteRequest_Op int32
@@ -435,7 +435,7 @@ func (x ChangeSiteRequest_Op) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChangeSiteRequest_Op.Descriptor instead.
 func (ChangeSiteRequest_Op) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{175, 0}
+	return file_unum_proto_rawDescGZIP(), []int{177, 0}
 }
 
 type ChangeQueueRequest_Op int32
@@ -490,7 +490,7 @@ func (x ChangeQueueRequest_Op) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChangeQueueRequest_Op.Descriptor instead.
 func (ChangeQueueRequest_Op) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{177, 0}
+	return file_unum_proto_rawDescGZIP(), []int{179, 0}
 }
 
 // Failure is the detail of every error status: what failed, on what, why, and
@@ -1349,6 +1349,86 @@ func (x *RemoveResponse) GetLoss() string {
 	return ""
 }
 
+type FenceRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Node          uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FenceRequest) Reset() {
+	*x = FenceRequest{}
+	mi := &file_unum_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FenceRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FenceRequest) ProtoMessage() {}
+
+func (x *FenceRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FenceRequest.ProtoReflect.Descriptor instead.
+func (*FenceRequest) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *FenceRequest) GetNode() uint64 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+type FenceResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FenceResponse) Reset() {
+	*x = FenceResponse{}
+	mi := &file_unum_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FenceResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FenceResponse) ProtoMessage() {}
+
+func (x *FenceResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FenceResponse.ProtoReflect.Descriptor instead.
+func (*FenceResponse) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{16}
+}
+
 type MeetRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Addr          string                 `protobuf:"bytes,1,opt,name=addr,proto3" json:"addr,omitempty"` // HOST or HOST:PORT
@@ -1358,7 +1438,7 @@ type MeetRequest struct {
 
 func (x *MeetRequest) Reset() {
 	*x = MeetRequest{}
-	mi := &file_unum_proto_msgTypes[15]
+	mi := &file_unum_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1370,7 +1450,7 @@ func (x *MeetRequest) String() string {
 func (*MeetRequest) ProtoMessage() {}
 
 func (x *MeetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[15]
+	mi := &file_unum_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1383,7 +1463,7 @@ func (x *MeetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MeetRequest.ProtoReflect.Descriptor instead.
 func (*MeetRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{15}
+	return file_unum_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *MeetRequest) GetAddr() string {
@@ -1403,7 +1483,7 @@ type MeetResponse struct {
 
 func (x *MeetResponse) Reset() {
 	*x = MeetResponse{}
-	mi := &file_unum_proto_msgTypes[16]
+	mi := &file_unum_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1415,7 +1495,7 @@ func (x *MeetResponse) String() string {
 func (*MeetResponse) ProtoMessage() {}
 
 func (x *MeetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[16]
+	mi := &file_unum_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1428,7 +1508,7 @@ func (x *MeetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MeetResponse.ProtoReflect.Descriptor instead.
 func (*MeetResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{16}
+	return file_unum_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *MeetResponse) GetNode() uint64 {
@@ -1453,7 +1533,7 @@ type HandOverRequest struct {
 
 func (x *HandOverRequest) Reset() {
 	*x = HandOverRequest{}
-	mi := &file_unum_proto_msgTypes[17]
+	mi := &file_unum_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1465,7 +1545,7 @@ func (x *HandOverRequest) String() string {
 func (*HandOverRequest) ProtoMessage() {}
 
 func (x *HandOverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[17]
+	mi := &file_unum_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1478,7 +1558,7 @@ func (x *HandOverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOverRequest.ProtoReflect.Descriptor instead.
 func (*HandOverRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{17}
+	return file_unum_proto_rawDescGZIP(), []int{19}
 }
 
 type HandOverResponse struct {
@@ -1489,7 +1569,7 @@ type HandOverResponse struct {
 
 func (x *HandOverResponse) Reset() {
 	*x = HandOverResponse{}
-	mi := &file_unum_proto_msgTypes[18]
+	mi := &file_unum_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1501,7 +1581,7 @@ func (x *HandOverResponse) String() string {
 func (*HandOverResponse) ProtoMessage() {}
 
 func (x *HandOverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[18]
+	mi := &file_unum_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1514,7 +1594,7 @@ func (x *HandOverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOverResponse.ProtoReflect.Descriptor instead.
 func (*HandOverResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{18}
+	return file_unum_proto_rawDescGZIP(), []int{20}
 }
 
 type StopClusterRequest struct {
@@ -1525,7 +1605,7 @@ type StopClusterRequest struct {
 
 func (x *StopClusterRequest) Reset() {
 	*x = StopClusterRequest{}
-	mi := &file_unum_proto_msgTypes[19]
+	mi := &file_unum_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1537,7 +1617,7 @@ func (x *StopClusterRequest) String() string {
 func (*StopClusterRequest) ProtoMessage() {}
 
 func (x *StopClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[19]
+	mi := &file_unum_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1550,7 +1630,7 @@ func (x *StopClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopClusterRequest.ProtoReflect.Descriptor instead.
 func (*StopClusterRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{19}
+	return file_unum_proto_rawDescGZIP(), []int{21}
 }
 
 type StopClusterResponse struct {
@@ -1564,7 +1644,7 @@ type StopClusterResponse struct {
 
 func (x *StopClusterResponse) Reset() {
 	*x = StopClusterResponse{}
-	mi := &file_unum_proto_msgTypes[20]
+	mi := &file_unum_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1576,7 +1656,7 @@ func (x *StopClusterResponse) String() string {
 func (*StopClusterResponse) ProtoMessage() {}
 
 func (x *StopClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[20]
+	mi := &file_unum_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1589,7 +1669,7 @@ func (x *StopClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopClusterResponse.ProtoReflect.Descriptor instead.
 func (*StopClusterResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{20}
+	return file_unum_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *StopClusterResponse) GetText() string {
@@ -1614,7 +1694,7 @@ type LoadsRequest struct {
 
 func (x *LoadsRequest) Reset() {
 	*x = LoadsRequest{}
-	mi := &file_unum_proto_msgTypes[21]
+	mi := &file_unum_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1626,7 +1706,7 @@ func (x *LoadsRequest) String() string {
 func (*LoadsRequest) ProtoMessage() {}
 
 func (x *LoadsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[21]
+	mi := &file_unum_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1639,7 +1719,7 @@ func (x *LoadsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadsRequest.ProtoReflect.Descriptor instead.
 func (*LoadsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{21}
+	return file_unum_proto_rawDescGZIP(), []int{23}
 }
 
 type LoadsResponse struct {
@@ -1655,7 +1735,7 @@ type LoadsResponse struct {
 
 func (x *LoadsResponse) Reset() {
 	*x = LoadsResponse{}
-	mi := &file_unum_proto_msgTypes[22]
+	mi := &file_unum_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1667,7 +1747,7 @@ func (x *LoadsResponse) String() string {
 func (*LoadsResponse) ProtoMessage() {}
 
 func (x *LoadsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[22]
+	mi := &file_unum_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1680,7 +1760,7 @@ func (x *LoadsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadsResponse.ProtoReflect.Descriptor instead.
 func (*LoadsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{22}
+	return file_unum_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *LoadsResponse) GetNode() uint64 {
@@ -1727,7 +1807,7 @@ type ResolveRequest struct {
 
 func (x *ResolveRequest) Reset() {
 	*x = ResolveRequest{}
-	mi := &file_unum_proto_msgTypes[23]
+	mi := &file_unum_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1739,7 +1819,7 @@ func (x *ResolveRequest) String() string {
 func (*ResolveRequest) ProtoMessage() {}
 
 func (x *ResolveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[23]
+	mi := &file_unum_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1752,7 +1832,7 @@ func (x *ResolveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveRequest.ProtoReflect.Descriptor instead.
 func (*ResolveRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{23}
+	return file_unum_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ResolveRequest) GetNames() []string {
@@ -1771,7 +1851,7 @@ type ResolveResponse struct {
 
 func (x *ResolveResponse) Reset() {
 	*x = ResolveResponse{}
-	mi := &file_unum_proto_msgTypes[24]
+	mi := &file_unum_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1783,7 +1863,7 @@ func (x *ResolveResponse) String() string {
 func (*ResolveResponse) ProtoMessage() {}
 
 func (x *ResolveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[24]
+	mi := &file_unum_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1796,7 +1876,7 @@ func (x *ResolveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveResponse.ProtoReflect.Descriptor instead.
 func (*ResolveResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{24}
+	return file_unum_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ResolveResponse) GetNodes() []uint64 {
@@ -1829,7 +1909,7 @@ type Load struct {
 
 func (x *Load) Reset() {
 	*x = Load{}
-	mi := &file_unum_proto_msgTypes[25]
+	mi := &file_unum_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1841,7 +1921,7 @@ func (x *Load) String() string {
 func (*Load) ProtoMessage() {}
 
 func (x *Load) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[25]
+	mi := &file_unum_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1854,7 +1934,7 @@ func (x *Load) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Load.ProtoReflect.Descriptor instead.
 func (*Load) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{25}
+	return file_unum_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Load) GetNode() uint64 {
@@ -1964,7 +2044,7 @@ type DigestRequest struct {
 
 func (x *DigestRequest) Reset() {
 	*x = DigestRequest{}
-	mi := &file_unum_proto_msgTypes[26]
+	mi := &file_unum_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1976,7 +2056,7 @@ func (x *DigestRequest) String() string {
 func (*DigestRequest) ProtoMessage() {}
 
 func (x *DigestRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[26]
+	mi := &file_unum_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1989,7 +2069,7 @@ func (x *DigestRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DigestRequest.ProtoReflect.Descriptor instead.
 func (*DigestRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{26}
+	return file_unum_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DigestRequest) GetGroup() uint64 {
@@ -2009,7 +2089,7 @@ type DigestResponse struct {
 
 func (x *DigestResponse) Reset() {
 	*x = DigestResponse{}
-	mi := &file_unum_proto_msgTypes[27]
+	mi := &file_unum_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2021,7 +2101,7 @@ func (x *DigestResponse) String() string {
 func (*DigestResponse) ProtoMessage() {}
 
 func (x *DigestResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[27]
+	mi := &file_unum_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2034,7 +2114,7 @@ func (x *DigestResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DigestResponse.ProtoReflect.Descriptor instead.
 func (*DigestResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{27}
+	return file_unum_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DigestResponse) GetIndex() uint64 {
@@ -2060,7 +2140,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_unum_proto_msgTypes[28]
+	mi := &file_unum_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2072,7 +2152,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[28]
+	mi := &file_unum_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2085,7 +2165,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{28}
+	return file_unum_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *StatusRequest) GetLocal() bool {
@@ -2112,7 +2192,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_unum_proto_msgTypes[29]
+	mi := &file_unum_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2124,7 +2204,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[29]
+	mi := &file_unum_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2137,7 +2217,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{29}
+	return file_unum_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *StatusResponse) GetNode() uint64 {
@@ -2218,7 +2298,7 @@ type Condition struct {
 
 func (x *Condition) Reset() {
 	*x = Condition{}
-	mi := &file_unum_proto_msgTypes[30]
+	mi := &file_unum_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2230,7 +2310,7 @@ func (x *Condition) String() string {
 func (*Condition) ProtoMessage() {}
 
 func (x *Condition) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[30]
+	mi := &file_unum_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2243,7 +2323,7 @@ func (x *Condition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Condition.ProtoReflect.Descriptor instead.
 func (*Condition) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{30}
+	return file_unum_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Condition) GetCode() string {
@@ -2309,7 +2389,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_unum_proto_msgTypes[31]
+	mi := &file_unum_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2321,7 +2401,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[31]
+	mi := &file_unum_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2334,7 +2414,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{31}
+	return file_unum_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Member) GetId() uint64 {
@@ -2492,7 +2572,7 @@ type Self struct {
 
 func (x *Self) Reset() {
 	*x = Self{}
-	mi := &file_unum_proto_msgTypes[32]
+	mi := &file_unum_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2504,7 +2584,7 @@ func (x *Self) String() string {
 func (*Self) ProtoMessage() {}
 
 func (x *Self) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[32]
+	mi := &file_unum_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2517,7 +2597,7 @@ func (x *Self) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Self.ProtoReflect.Descriptor instead.
 func (*Self) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{32}
+	return file_unum_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Self) GetMounted() bool {
@@ -2630,7 +2710,7 @@ type Restore struct {
 
 func (x *Restore) Reset() {
 	*x = Restore{}
-	mi := &file_unum_proto_msgTypes[33]
+	mi := &file_unum_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2642,7 +2722,7 @@ func (x *Restore) String() string {
 func (*Restore) ProtoMessage() {}
 
 func (x *Restore) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[33]
+	mi := &file_unum_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2655,7 +2735,7 @@ func (x *Restore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore.ProtoReflect.Descriptor instead.
 func (*Restore) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{33}
+	return file_unum_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Restore) GetBlocks() uint64 {
@@ -2731,7 +2811,7 @@ type Group struct {
 
 func (x *Group) Reset() {
 	*x = Group{}
-	mi := &file_unum_proto_msgTypes[34]
+	mi := &file_unum_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2743,7 +2823,7 @@ func (x *Group) String() string {
 func (*Group) ProtoMessage() {}
 
 func (x *Group) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[34]
+	mi := &file_unum_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2756,7 +2836,7 @@ func (x *Group) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Group.ProtoReflect.Descriptor instead.
 func (*Group) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{34}
+	return file_unum_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Group) GetId() uint64 {
@@ -2823,7 +2903,7 @@ type HealthyRequest struct {
 
 func (x *HealthyRequest) Reset() {
 	*x = HealthyRequest{}
-	mi := &file_unum_proto_msgTypes[35]
+	mi := &file_unum_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2835,7 +2915,7 @@ func (x *HealthyRequest) String() string {
 func (*HealthyRequest) ProtoMessage() {}
 
 func (x *HealthyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[35]
+	mi := &file_unum_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2848,7 +2928,7 @@ func (x *HealthyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthyRequest.ProtoReflect.Descriptor instead.
 func (*HealthyRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{35}
+	return file_unum_proto_rawDescGZIP(), []int{37}
 }
 
 type HealthyResponse struct {
@@ -2859,7 +2939,7 @@ type HealthyResponse struct {
 
 func (x *HealthyResponse) Reset() {
 	*x = HealthyResponse{}
-	mi := &file_unum_proto_msgTypes[36]
+	mi := &file_unum_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2871,7 +2951,7 @@ func (x *HealthyResponse) String() string {
 func (*HealthyResponse) ProtoMessage() {}
 
 func (x *HealthyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[36]
+	mi := &file_unum_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2884,7 +2964,7 @@ func (x *HealthyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthyResponse.ProtoReflect.Descriptor instead.
 func (*HealthyResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{36}
+	return file_unum_proto_rawDescGZIP(), []int{38}
 }
 
 type TokenRequest struct {
@@ -2898,7 +2978,7 @@ type TokenRequest struct {
 
 func (x *TokenRequest) Reset() {
 	*x = TokenRequest{}
-	mi := &file_unum_proto_msgTypes[37]
+	mi := &file_unum_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2910,7 +2990,7 @@ func (x *TokenRequest) String() string {
 func (*TokenRequest) ProtoMessage() {}
 
 func (x *TokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[37]
+	mi := &file_unum_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2923,7 +3003,7 @@ func (x *TokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenRequest.ProtoReflect.Descriptor instead.
 func (*TokenRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{37}
+	return file_unum_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *TokenRequest) GetUses() uint32 {
@@ -2957,7 +3037,7 @@ type TokenResponse struct {
 
 func (x *TokenResponse) Reset() {
 	*x = TokenResponse{}
-	mi := &file_unum_proto_msgTypes[38]
+	mi := &file_unum_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2969,7 +3049,7 @@ func (x *TokenResponse) String() string {
 func (*TokenResponse) ProtoMessage() {}
 
 func (x *TokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[38]
+	mi := &file_unum_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2982,7 +3062,7 @@ func (x *TokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenResponse.ProtoReflect.Descriptor instead.
 func (*TokenResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{38}
+	return file_unum_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *TokenResponse) GetToken() string {
@@ -3007,7 +3087,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_unum_proto_msgTypes[39]
+	mi := &file_unum_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3019,7 +3099,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[39]
+	mi := &file_unum_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3032,7 +3112,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{39}
+	return file_unum_proto_rawDescGZIP(), []int{41}
 }
 
 type TokensResponse struct {
@@ -3044,7 +3124,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_unum_proto_msgTypes[40]
+	mi := &file_unum_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3056,7 +3136,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[40]
+	mi := &file_unum_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3069,7 +3149,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{40}
+	return file_unum_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *TokensResponse) GetTokens() []*JoinToken {
@@ -3092,7 +3172,7 @@ type JoinToken struct {
 
 func (x *JoinToken) Reset() {
 	*x = JoinToken{}
-	mi := &file_unum_proto_msgTypes[41]
+	mi := &file_unum_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3104,7 +3184,7 @@ func (x *JoinToken) String() string {
 func (*JoinToken) ProtoMessage() {}
 
 func (x *JoinToken) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[41]
+	mi := &file_unum_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3117,7 +3197,7 @@ func (x *JoinToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinToken.ProtoReflect.Descriptor instead.
 func (*JoinToken) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{41}
+	return file_unum_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *JoinToken) GetId() string {
@@ -3157,7 +3237,7 @@ type RevokeRequest struct {
 
 func (x *RevokeRequest) Reset() {
 	*x = RevokeRequest{}
-	mi := &file_unum_proto_msgTypes[42]
+	mi := &file_unum_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3169,7 +3249,7 @@ func (x *RevokeRequest) String() string {
 func (*RevokeRequest) ProtoMessage() {}
 
 func (x *RevokeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[42]
+	mi := &file_unum_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3182,7 +3262,7 @@ func (x *RevokeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeRequest.ProtoReflect.Descriptor instead.
 func (*RevokeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{42}
+	return file_unum_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RevokeRequest) GetToken() string {
@@ -3200,7 +3280,7 @@ type RevokeResponse struct {
 
 func (x *RevokeResponse) Reset() {
 	*x = RevokeResponse{}
-	mi := &file_unum_proto_msgTypes[43]
+	mi := &file_unum_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3212,7 +3292,7 @@ func (x *RevokeResponse) String() string {
 func (*RevokeResponse) ProtoMessage() {}
 
 func (x *RevokeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[43]
+	mi := &file_unum_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3225,7 +3305,7 @@ func (x *RevokeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeResponse.ProtoReflect.Descriptor instead.
 func (*RevokeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{43}
+	return file_unum_proto_rawDescGZIP(), []int{45}
 }
 
 type VersionRequest struct {
@@ -3236,7 +3316,7 @@ type VersionRequest struct {
 
 func (x *VersionRequest) Reset() {
 	*x = VersionRequest{}
-	mi := &file_unum_proto_msgTypes[44]
+	mi := &file_unum_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3248,7 +3328,7 @@ func (x *VersionRequest) String() string {
 func (*VersionRequest) ProtoMessage() {}
 
 func (x *VersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[44]
+	mi := &file_unum_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3261,7 +3341,7 @@ func (x *VersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionRequest.ProtoReflect.Descriptor instead.
 func (*VersionRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{44}
+	return file_unum_proto_rawDescGZIP(), []int{46}
 }
 
 type VersionResponse struct {
@@ -3276,7 +3356,7 @@ type VersionResponse struct {
 
 func (x *VersionResponse) Reset() {
 	*x = VersionResponse{}
-	mi := &file_unum_proto_msgTypes[45]
+	mi := &file_unum_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3288,7 +3368,7 @@ func (x *VersionResponse) String() string {
 func (*VersionResponse) ProtoMessage() {}
 
 func (x *VersionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[45]
+	mi := &file_unum_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3301,7 +3381,7 @@ func (x *VersionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionResponse.ProtoReflect.Descriptor instead.
 func (*VersionResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{45}
+	return file_unum_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *VersionResponse) GetMajor() uint32 {
@@ -3340,7 +3420,7 @@ type ConfigRequest struct {
 
 func (x *ConfigRequest) Reset() {
 	*x = ConfigRequest{}
-	mi := &file_unum_proto_msgTypes[46]
+	mi := &file_unum_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3352,7 +3432,7 @@ func (x *ConfigRequest) String() string {
 func (*ConfigRequest) ProtoMessage() {}
 
 func (x *ConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[46]
+	mi := &file_unum_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3365,7 +3445,7 @@ func (x *ConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigRequest.ProtoReflect.Descriptor instead.
 func (*ConfigRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{46}
+	return file_unum_proto_rawDescGZIP(), []int{48}
 }
 
 type ConfigResponse struct {
@@ -3377,7 +3457,7 @@ type ConfigResponse struct {
 
 func (x *ConfigResponse) Reset() {
 	*x = ConfigResponse{}
-	mi := &file_unum_proto_msgTypes[47]
+	mi := &file_unum_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3389,7 +3469,7 @@ func (x *ConfigResponse) String() string {
 func (*ConfigResponse) ProtoMessage() {}
 
 func (x *ConfigResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[47]
+	mi := &file_unum_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3402,7 +3482,7 @@ func (x *ConfigResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigResponse.ProtoReflect.Descriptor instead.
 func (*ConfigResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{47}
+	return file_unum_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ConfigResponse) GetSettings() []*Setting {
@@ -3424,7 +3504,7 @@ type Setting struct {
 
 func (x *Setting) Reset() {
 	*x = Setting{}
-	mi := &file_unum_proto_msgTypes[48]
+	mi := &file_unum_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3436,7 +3516,7 @@ func (x *Setting) String() string {
 func (*Setting) ProtoMessage() {}
 
 func (x *Setting) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[48]
+	mi := &file_unum_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3449,7 +3529,7 @@ func (x *Setting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Setting.ProtoReflect.Descriptor instead.
 func (*Setting) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{48}
+	return file_unum_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Setting) GetName() string {
@@ -3513,7 +3593,7 @@ type Job struct {
 
 func (x *Job) Reset() {
 	*x = Job{}
-	mi := &file_unum_proto_msgTypes[49]
+	mi := &file_unum_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3525,7 +3605,7 @@ func (x *Job) String() string {
 func (*Job) ProtoMessage() {}
 
 func (x *Job) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[49]
+	mi := &file_unum_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3538,7 +3618,7 @@ func (x *Job) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Job.ProtoReflect.Descriptor instead.
 func (*Job) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{49}
+	return file_unum_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Job) GetId() uint64 {
@@ -3754,7 +3834,7 @@ type ListJobsRequest struct {
 
 func (x *ListJobsRequest) Reset() {
 	*x = ListJobsRequest{}
-	mi := &file_unum_proto_msgTypes[50]
+	mi := &file_unum_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3766,7 +3846,7 @@ func (x *ListJobsRequest) String() string {
 func (*ListJobsRequest) ProtoMessage() {}
 
 func (x *ListJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[50]
+	mi := &file_unum_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3779,7 +3859,7 @@ func (x *ListJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListJobsRequest.ProtoReflect.Descriptor instead.
 func (*ListJobsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{50}
+	return file_unum_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ListJobsRequest) GetAll() bool {
@@ -3809,7 +3889,7 @@ type ListJobsResponse struct {
 
 func (x *ListJobsResponse) Reset() {
 	*x = ListJobsResponse{}
-	mi := &file_unum_proto_msgTypes[51]
+	mi := &file_unum_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3821,7 +3901,7 @@ func (x *ListJobsResponse) String() string {
 func (*ListJobsResponse) ProtoMessage() {}
 
 func (x *ListJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[51]
+	mi := &file_unum_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3834,7 +3914,7 @@ func (x *ListJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListJobsResponse.ProtoReflect.Descriptor instead.
 func (*ListJobsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{51}
+	return file_unum_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ListJobsResponse) GetJobs() []*Job {
@@ -3870,7 +3950,7 @@ type KillRequest struct {
 
 func (x *KillRequest) Reset() {
 	*x = KillRequest{}
-	mi := &file_unum_proto_msgTypes[52]
+	mi := &file_unum_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3882,7 +3962,7 @@ func (x *KillRequest) String() string {
 func (*KillRequest) ProtoMessage() {}
 
 func (x *KillRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[52]
+	mi := &file_unum_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3895,7 +3975,7 @@ func (x *KillRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KillRequest.ProtoReflect.Descriptor instead.
 func (*KillRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{52}
+	return file_unum_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *KillRequest) GetJob() uint64 {
@@ -3934,7 +4014,7 @@ type KillResponse struct {
 
 func (x *KillResponse) Reset() {
 	*x = KillResponse{}
-	mi := &file_unum_proto_msgTypes[53]
+	mi := &file_unum_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3946,7 +4026,7 @@ func (x *KillResponse) String() string {
 func (*KillResponse) ProtoMessage() {}
 
 func (x *KillResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[53]
+	mi := &file_unum_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3959,7 +4039,7 @@ func (x *KillResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KillResponse.ProtoReflect.Descriptor instead.
 func (*KillResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{53}
+	return file_unum_proto_rawDescGZIP(), []int{55}
 }
 
 type MigrateRequest struct {
@@ -3973,7 +4053,7 @@ type MigrateRequest struct {
 
 func (x *MigrateRequest) Reset() {
 	*x = MigrateRequest{}
-	mi := &file_unum_proto_msgTypes[54]
+	mi := &file_unum_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3985,7 +4065,7 @@ func (x *MigrateRequest) String() string {
 func (*MigrateRequest) ProtoMessage() {}
 
 func (x *MigrateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[54]
+	mi := &file_unum_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3998,7 +4078,7 @@ func (x *MigrateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrateRequest.ProtoReflect.Descriptor instead.
 func (*MigrateRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{54}
+	return file_unum_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *MigrateRequest) GetJob() uint64 {
@@ -4040,7 +4120,7 @@ type MigrateResponse struct {
 
 func (x *MigrateResponse) Reset() {
 	*x = MigrateResponse{}
-	mi := &file_unum_proto_msgTypes[55]
+	mi := &file_unum_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4052,7 +4132,7 @@ func (x *MigrateResponse) String() string {
 func (*MigrateResponse) ProtoMessage() {}
 
 func (x *MigrateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[55]
+	mi := &file_unum_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4065,7 +4145,7 @@ func (x *MigrateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrateResponse.ProtoReflect.Descriptor instead.
 func (*MigrateResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{55}
+	return file_unum_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *MigrateResponse) GetFrom() uint64 {
@@ -4148,7 +4228,7 @@ type CheckpointRequest struct {
 
 func (x *CheckpointRequest) Reset() {
 	*x = CheckpointRequest{}
-	mi := &file_unum_proto_msgTypes[56]
+	mi := &file_unum_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4160,7 +4240,7 @@ func (x *CheckpointRequest) String() string {
 func (*CheckpointRequest) ProtoMessage() {}
 
 func (x *CheckpointRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[56]
+	mi := &file_unum_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4173,7 +4253,7 @@ func (x *CheckpointRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointRequest.ProtoReflect.Descriptor instead.
 func (*CheckpointRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{56}
+	return file_unum_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *CheckpointRequest) GetJob() uint64 {
@@ -4215,7 +4295,7 @@ type CheckpointResponse struct {
 
 func (x *CheckpointResponse) Reset() {
 	*x = CheckpointResponse{}
-	mi := &file_unum_proto_msgTypes[57]
+	mi := &file_unum_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4227,7 +4307,7 @@ func (x *CheckpointResponse) String() string {
 func (*CheckpointResponse) ProtoMessage() {}
 
 func (x *CheckpointResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[57]
+	mi := &file_unum_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4240,7 +4320,7 @@ func (x *CheckpointResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointResponse.ProtoReflect.Descriptor instead.
 func (*CheckpointResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{57}
+	return file_unum_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *CheckpointResponse) GetDir() []byte {
@@ -4367,7 +4447,7 @@ type RestoreRequest struct {
 
 func (x *RestoreRequest) Reset() {
 	*x = RestoreRequest{}
-	mi := &file_unum_proto_msgTypes[58]
+	mi := &file_unum_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4379,7 +4459,7 @@ func (x *RestoreRequest) String() string {
 func (*RestoreRequest) ProtoMessage() {}
 
 func (x *RestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[58]
+	mi := &file_unum_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4392,7 +4472,7 @@ func (x *RestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreRequest.ProtoReflect.Descriptor instead.
 func (*RestoreRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{58}
+	return file_unum_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *RestoreRequest) GetJob() uint64 {
@@ -4436,7 +4516,7 @@ type RestoreResponse struct {
 
 func (x *RestoreResponse) Reset() {
 	*x = RestoreResponse{}
-	mi := &file_unum_proto_msgTypes[59]
+	mi := &file_unum_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4448,7 +4528,7 @@ func (x *RestoreResponse) String() string {
 func (*RestoreResponse) ProtoMessage() {}
 
 func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[59]
+	mi := &file_unum_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4461,7 +4541,7 @@ func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreResponse.ProtoReflect.Descriptor instead.
 func (*RestoreResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{59}
+	return file_unum_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RestoreResponse) GetJob() uint64 {
@@ -4508,7 +4588,7 @@ type ForgetRequest struct {
 
 func (x *ForgetRequest) Reset() {
 	*x = ForgetRequest{}
-	mi := &file_unum_proto_msgTypes[60]
+	mi := &file_unum_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4520,7 +4600,7 @@ func (x *ForgetRequest) String() string {
 func (*ForgetRequest) ProtoMessage() {}
 
 func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[60]
+	mi := &file_unum_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4533,7 +4613,7 @@ func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetRequest.ProtoReflect.Descriptor instead.
 func (*ForgetRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{60}
+	return file_unum_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ForgetRequest) GetJob() uint64 {
@@ -4551,7 +4631,7 @@ type ForgetResponse struct {
 
 func (x *ForgetResponse) Reset() {
 	*x = ForgetResponse{}
-	mi := &file_unum_proto_msgTypes[61]
+	mi := &file_unum_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4563,7 +4643,7 @@ func (x *ForgetResponse) String() string {
 func (*ForgetResponse) ProtoMessage() {}
 
 func (x *ForgetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[61]
+	mi := &file_unum_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4576,7 +4656,7 @@ func (x *ForgetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetResponse.ProtoReflect.Descriptor instead.
 func (*ForgetResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{61}
+	return file_unum_proto_rawDescGZIP(), []int{63}
 }
 
 type WaitRequest struct {
@@ -4588,7 +4668,7 @@ type WaitRequest struct {
 
 func (x *WaitRequest) Reset() {
 	*x = WaitRequest{}
-	mi := &file_unum_proto_msgTypes[62]
+	mi := &file_unum_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4600,7 +4680,7 @@ func (x *WaitRequest) String() string {
 func (*WaitRequest) ProtoMessage() {}
 
 func (x *WaitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[62]
+	mi := &file_unum_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4613,7 +4693,7 @@ func (x *WaitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitRequest.ProtoReflect.Descriptor instead.
 func (*WaitRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{62}
+	return file_unum_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *WaitRequest) GetJob() uint64 {
@@ -4632,7 +4712,7 @@ type WaitResponse struct {
 
 func (x *WaitResponse) Reset() {
 	*x = WaitResponse{}
-	mi := &file_unum_proto_msgTypes[63]
+	mi := &file_unum_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4644,7 +4724,7 @@ func (x *WaitResponse) String() string {
 func (*WaitResponse) ProtoMessage() {}
 
 func (x *WaitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[63]
+	mi := &file_unum_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4657,7 +4737,7 @@ func (x *WaitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitResponse.ProtoReflect.Descriptor instead.
 func (*WaitResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{63}
+	return file_unum_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *WaitResponse) GetJob() *Job {
@@ -4681,7 +4761,7 @@ type LogsRequest struct {
 
 func (x *LogsRequest) Reset() {
 	*x = LogsRequest{}
-	mi := &file_unum_proto_msgTypes[64]
+	mi := &file_unum_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4693,7 +4773,7 @@ func (x *LogsRequest) String() string {
 func (*LogsRequest) ProtoMessage() {}
 
 func (x *LogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[64]
+	mi := &file_unum_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4706,7 +4786,7 @@ func (x *LogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogsRequest.ProtoReflect.Descriptor instead.
 func (*LogsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{64}
+	return file_unum_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *LogsRequest) GetJob() uint64 {
@@ -4760,7 +4840,7 @@ type LogsResponse struct {
 
 func (x *LogsResponse) Reset() {
 	*x = LogsResponse{}
-	mi := &file_unum_proto_msgTypes[65]
+	mi := &file_unum_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4772,7 +4852,7 @@ func (x *LogsResponse) String() string {
 func (*LogsResponse) ProtoMessage() {}
 
 func (x *LogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[65]
+	mi := &file_unum_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4785,7 +4865,7 @@ func (x *LogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogsResponse.ProtoReflect.Descriptor instead.
 func (*LogsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{65}
+	return file_unum_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *LogsResponse) GetFd() int32 {
@@ -4833,7 +4913,7 @@ type WhyRequest struct {
 
 func (x *WhyRequest) Reset() {
 	*x = WhyRequest{}
-	mi := &file_unum_proto_msgTypes[66]
+	mi := &file_unum_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4845,7 +4925,7 @@ func (x *WhyRequest) String() string {
 func (*WhyRequest) ProtoMessage() {}
 
 func (x *WhyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[66]
+	mi := &file_unum_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4858,7 +4938,7 @@ func (x *WhyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyRequest.ProtoReflect.Descriptor instead.
 func (*WhyRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{66}
+	return file_unum_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *WhyRequest) GetJob() uint64 {
@@ -4884,7 +4964,7 @@ type WhyResponse struct {
 
 func (x *WhyResponse) Reset() {
 	*x = WhyResponse{}
-	mi := &file_unum_proto_msgTypes[67]
+	mi := &file_unum_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4896,7 +4976,7 @@ func (x *WhyResponse) String() string {
 func (*WhyResponse) ProtoMessage() {}
 
 func (x *WhyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[67]
+	mi := &file_unum_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4909,7 +4989,7 @@ func (x *WhyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyResponse.ProtoReflect.Descriptor instead.
 func (*WhyResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{67}
+	return file_unum_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *WhyResponse) GetText() string {
@@ -4934,7 +5014,7 @@ type Key struct {
 
 func (x *Key) Reset() {
 	*x = Key{}
-	mi := &file_unum_proto_msgTypes[68]
+	mi := &file_unum_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4946,7 +5026,7 @@ func (x *Key) String() string {
 func (*Key) ProtoMessage() {}
 
 func (x *Key) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[68]
+	mi := &file_unum_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4959,7 +5039,7 @@ func (x *Key) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Key.ProtoReflect.Descriptor instead.
 func (*Key) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{68}
+	return file_unum_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Key) GetKey() string {
@@ -5014,7 +5094,7 @@ type GetRequest struct {
 
 func (x *GetRequest) Reset() {
 	*x = GetRequest{}
-	mi := &file_unum_proto_msgTypes[69]
+	mi := &file_unum_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5026,7 +5106,7 @@ func (x *GetRequest) String() string {
 func (*GetRequest) ProtoMessage() {}
 
 func (x *GetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[69]
+	mi := &file_unum_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5039,7 +5119,7 @@ func (x *GetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRequest.ProtoReflect.Descriptor instead.
 func (*GetRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{69}
+	return file_unum_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *GetRequest) GetKey() string {
@@ -5066,7 +5146,7 @@ type GetResponse struct {
 
 func (x *GetResponse) Reset() {
 	*x = GetResponse{}
-	mi := &file_unum_proto_msgTypes[70]
+	mi := &file_unum_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5078,7 +5158,7 @@ func (x *GetResponse) String() string {
 func (*GetResponse) ProtoMessage() {}
 
 func (x *GetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[70]
+	mi := &file_unum_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5091,7 +5171,7 @@ func (x *GetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetResponse.ProtoReflect.Descriptor instead.
 func (*GetResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{70}
+	return file_unum_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *GetResponse) GetKey() *Key {
@@ -5119,7 +5199,7 @@ type PutRequest struct {
 
 func (x *PutRequest) Reset() {
 	*x = PutRequest{}
-	mi := &file_unum_proto_msgTypes[71]
+	mi := &file_unum_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5131,7 +5211,7 @@ func (x *PutRequest) String() string {
 func (*PutRequest) ProtoMessage() {}
 
 func (x *PutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[71]
+	mi := &file_unum_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5144,7 +5224,7 @@ func (x *PutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRequest.ProtoReflect.Descriptor instead.
 func (*PutRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{71}
+	return file_unum_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *PutRequest) GetKey() string {
@@ -5177,7 +5257,7 @@ type PutResponse struct {
 
 func (x *PutResponse) Reset() {
 	*x = PutResponse{}
-	mi := &file_unum_proto_msgTypes[72]
+	mi := &file_unum_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5189,7 +5269,7 @@ func (x *PutResponse) String() string {
 func (*PutResponse) ProtoMessage() {}
 
 func (x *PutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[72]
+	mi := &file_unum_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5202,7 +5282,7 @@ func (x *PutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutResponse.ProtoReflect.Descriptor instead.
 func (*PutResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{72}
+	return file_unum_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *PutResponse) GetMod() uint64 {
@@ -5222,7 +5302,7 @@ type DeleteRequest struct {
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_unum_proto_msgTypes[73]
+	mi := &file_unum_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5234,7 +5314,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[73]
+	mi := &file_unum_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5247,7 +5327,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{73}
+	return file_unum_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *DeleteRequest) GetKey() string {
@@ -5273,7 +5353,7 @@ type DeleteResponse struct {
 
 func (x *DeleteResponse) Reset() {
 	*x = DeleteResponse{}
-	mi := &file_unum_proto_msgTypes[74]
+	mi := &file_unum_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5285,7 +5365,7 @@ func (x *DeleteResponse) String() string {
 func (*DeleteResponse) ProtoMessage() {}
 
 func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[74]
+	mi := &file_unum_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5298,7 +5378,7 @@ func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteResponse.ProtoReflect.Descriptor instead.
 func (*DeleteResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{74}
+	return file_unum_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *DeleteResponse) GetRevision() uint64 {
@@ -5320,7 +5400,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_unum_proto_msgTypes[75]
+	mi := &file_unum_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5332,7 +5412,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[75]
+	mi := &file_unum_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5345,7 +5425,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{75}
+	return file_unum_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ListRequest) GetPrefix() string {
@@ -5387,7 +5467,7 @@ type ListResponse struct {
 
 func (x *ListResponse) Reset() {
 	*x = ListResponse{}
-	mi := &file_unum_proto_msgTypes[76]
+	mi := &file_unum_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5399,7 +5479,7 @@ func (x *ListResponse) String() string {
 func (*ListResponse) ProtoMessage() {}
 
 func (x *ListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[76]
+	mi := &file_unum_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5412,7 +5492,7 @@ func (x *ListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse.ProtoReflect.Descriptor instead.
 func (*ListResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{76}
+	return file_unum_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *ListResponse) GetKeys() []*Key {
@@ -5447,7 +5527,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_unum_proto_msgTypes[77]
+	mi := &file_unum_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5459,7 +5539,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[77]
+	mi := &file_unum_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5472,7 +5552,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{77}
+	return file_unum_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *WatchRequest) GetAfter() uint64 {
@@ -5508,7 +5588,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_unum_proto_msgTypes[78]
+	mi := &file_unum_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5520,7 +5600,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[78]
+	mi := &file_unum_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5533,7 +5613,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{78}
+	return file_unum_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *WatchResponse) GetRevision() uint64 {
@@ -5561,7 +5641,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_unum_proto_msgTypes[79]
+	mi := &file_unum_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5573,7 +5653,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[79]
+	mi := &file_unum_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5586,7 +5666,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{79}
+	return file_unum_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *Event) GetKind() string {
@@ -5621,7 +5701,7 @@ type AuditRequest struct {
 
 func (x *AuditRequest) Reset() {
 	*x = AuditRequest{}
-	mi := &file_unum_proto_msgTypes[80]
+	mi := &file_unum_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5633,7 +5713,7 @@ func (x *AuditRequest) String() string {
 func (*AuditRequest) ProtoMessage() {}
 
 func (x *AuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[80]
+	mi := &file_unum_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5646,7 +5726,7 @@ func (x *AuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRequest.ProtoReflect.Descriptor instead.
 func (*AuditRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{80}
+	return file_unum_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *AuditRequest) GetAfter() uint64 {
@@ -5679,7 +5759,7 @@ type AuditResponse struct {
 
 func (x *AuditResponse) Reset() {
 	*x = AuditResponse{}
-	mi := &file_unum_proto_msgTypes[81]
+	mi := &file_unum_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5691,7 +5771,7 @@ func (x *AuditResponse) String() string {
 func (*AuditResponse) ProtoMessage() {}
 
 func (x *AuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[81]
+	mi := &file_unum_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5704,7 +5784,7 @@ func (x *AuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditResponse.ProtoReflect.Descriptor instead.
 func (*AuditResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{81}
+	return file_unum_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *AuditResponse) GetEntries() []*AuditEntry {
@@ -5730,7 +5810,7 @@ type AuditEntry struct {
 
 func (x *AuditEntry) Reset() {
 	*x = AuditEntry{}
-	mi := &file_unum_proto_msgTypes[82]
+	mi := &file_unum_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5742,7 +5822,7 @@ func (x *AuditEntry) String() string {
 func (*AuditEntry) ProtoMessage() {}
 
 func (x *AuditEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[82]
+	mi := &file_unum_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5755,7 +5835,7 @@ func (x *AuditEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEntry.ProtoReflect.Descriptor instead.
 func (*AuditEntry) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{82}
+	return file_unum_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *AuditEntry) GetSeq() uint64 {
@@ -5829,7 +5909,7 @@ type Person struct {
 
 func (x *Person) Reset() {
 	*x = Person{}
-	mi := &file_unum_proto_msgTypes[83]
+	mi := &file_unum_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5841,7 +5921,7 @@ func (x *Person) String() string {
 func (*Person) ProtoMessage() {}
 
 func (x *Person) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[83]
+	mi := &file_unum_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5854,7 +5934,7 @@ func (x *Person) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Person.ProtoReflect.Descriptor instead.
 func (*Person) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{83}
+	return file_unum_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *Person) GetName() string {
@@ -5907,7 +5987,7 @@ type PeopleRequest struct {
 
 func (x *PeopleRequest) Reset() {
 	*x = PeopleRequest{}
-	mi := &file_unum_proto_msgTypes[84]
+	mi := &file_unum_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5919,7 +5999,7 @@ func (x *PeopleRequest) String() string {
 func (*PeopleRequest) ProtoMessage() {}
 
 func (x *PeopleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[84]
+	mi := &file_unum_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5932,7 +6012,7 @@ func (x *PeopleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeopleRequest.ProtoReflect.Descriptor instead.
 func (*PeopleRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{84}
+	return file_unum_proto_rawDescGZIP(), []int{86}
 }
 
 type PeopleResponse struct {
@@ -5947,7 +6027,7 @@ type PeopleResponse struct {
 
 func (x *PeopleResponse) Reset() {
 	*x = PeopleResponse{}
-	mi := &file_unum_proto_msgTypes[85]
+	mi := &file_unum_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5959,7 +6039,7 @@ func (x *PeopleResponse) String() string {
 func (*PeopleResponse) ProtoMessage() {}
 
 func (x *PeopleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[85]
+	mi := &file_unum_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5972,7 +6052,7 @@ func (x *PeopleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeopleResponse.ProtoReflect.Descriptor instead.
 func (*PeopleResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{85}
+	return file_unum_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *PeopleResponse) GetPeople() []*Person {
@@ -6007,7 +6087,7 @@ type MapUserRequest struct {
 
 func (x *MapUserRequest) Reset() {
 	*x = MapUserRequest{}
-	mi := &file_unum_proto_msgTypes[86]
+	mi := &file_unum_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6019,7 +6099,7 @@ func (x *MapUserRequest) String() string {
 func (*MapUserRequest) ProtoMessage() {}
 
 func (x *MapUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[86]
+	mi := &file_unum_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6032,7 +6112,7 @@ func (x *MapUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MapUserRequest.ProtoReflect.Descriptor instead.
 func (*MapUserRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{86}
+	return file_unum_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *MapUserRequest) GetName() string {
@@ -6065,7 +6145,7 @@ type MapUserResponse struct {
 
 func (x *MapUserResponse) Reset() {
 	*x = MapUserResponse{}
-	mi := &file_unum_proto_msgTypes[87]
+	mi := &file_unum_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6077,7 +6157,7 @@ func (x *MapUserResponse) String() string {
 func (*MapUserResponse) ProtoMessage() {}
 
 func (x *MapUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[87]
+	mi := &file_unum_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6090,7 +6170,7 @@ func (x *MapUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MapUserResponse.ProtoReflect.Descriptor instead.
 func (*MapUserResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{87}
+	return file_unum_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *MapUserResponse) GetWas() string {
@@ -6114,7 +6194,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_unum_proto_msgTypes[88]
+	mi := &file_unum_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6126,7 +6206,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[88]
+	mi := &file_unum_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6139,7 +6219,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{88}
+	return file_unum_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *User) GetName() string {
@@ -6192,7 +6272,7 @@ type ListUsersRequest struct {
 
 func (x *ListUsersRequest) Reset() {
 	*x = ListUsersRequest{}
-	mi := &file_unum_proto_msgTypes[89]
+	mi := &file_unum_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6204,7 +6284,7 @@ func (x *ListUsersRequest) String() string {
 func (*ListUsersRequest) ProtoMessage() {}
 
 func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[89]
+	mi := &file_unum_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6217,7 +6297,7 @@ func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
 func (*ListUsersRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{89}
+	return file_unum_proto_rawDescGZIP(), []int{91}
 }
 
 type ListUsersResponse struct {
@@ -6229,7 +6309,7 @@ type ListUsersResponse struct {
 
 func (x *ListUsersResponse) Reset() {
 	*x = ListUsersResponse{}
-	mi := &file_unum_proto_msgTypes[90]
+	mi := &file_unum_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6241,7 +6321,7 @@ func (x *ListUsersResponse) String() string {
 func (*ListUsersResponse) ProtoMessage() {}
 
 func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[90]
+	mi := &file_unum_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6254,7 +6334,7 @@ func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersResponse.ProtoReflect.Descriptor instead.
 func (*ListUsersResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{90}
+	return file_unum_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *ListUsersResponse) GetUsers() []*User {
@@ -6273,7 +6353,7 @@ type PutUserRequest struct {
 
 func (x *PutUserRequest) Reset() {
 	*x = PutUserRequest{}
-	mi := &file_unum_proto_msgTypes[91]
+	mi := &file_unum_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6285,7 +6365,7 @@ func (x *PutUserRequest) String() string {
 func (*PutUserRequest) ProtoMessage() {}
 
 func (x *PutUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[91]
+	mi := &file_unum_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6298,7 +6378,7 @@ func (x *PutUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutUserRequest.ProtoReflect.Descriptor instead.
 func (*PutUserRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{91}
+	return file_unum_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *PutUserRequest) GetUser() *User {
@@ -6316,7 +6396,7 @@ type PutUserResponse struct {
 
 func (x *PutUserResponse) Reset() {
 	*x = PutUserResponse{}
-	mi := &file_unum_proto_msgTypes[92]
+	mi := &file_unum_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6328,7 +6408,7 @@ func (x *PutUserResponse) String() string {
 func (*PutUserResponse) ProtoMessage() {}
 
 func (x *PutUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[92]
+	mi := &file_unum_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6341,7 +6421,7 @@ func (x *PutUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutUserResponse.ProtoReflect.Descriptor instead.
 func (*PutUserResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{92}
+	return file_unum_proto_rawDescGZIP(), []int{94}
 }
 
 type DropUserRequest struct {
@@ -6353,7 +6433,7 @@ type DropUserRequest struct {
 
 func (x *DropUserRequest) Reset() {
 	*x = DropUserRequest{}
-	mi := &file_unum_proto_msgTypes[93]
+	mi := &file_unum_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6365,7 +6445,7 @@ func (x *DropUserRequest) String() string {
 func (*DropUserRequest) ProtoMessage() {}
 
 func (x *DropUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[93]
+	mi := &file_unum_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6378,7 +6458,7 @@ func (x *DropUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropUserRequest.ProtoReflect.Descriptor instead.
 func (*DropUserRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{93}
+	return file_unum_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *DropUserRequest) GetName() string {
@@ -6396,7 +6476,7 @@ type DropUserResponse struct {
 
 func (x *DropUserResponse) Reset() {
 	*x = DropUserResponse{}
-	mi := &file_unum_proto_msgTypes[94]
+	mi := &file_unum_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6408,7 +6488,7 @@ func (x *DropUserResponse) String() string {
 func (*DropUserResponse) ProtoMessage() {}
 
 func (x *DropUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[94]
+	mi := &file_unum_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6421,7 +6501,7 @@ func (x *DropUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropUserResponse.ProtoReflect.Descriptor instead.
 func (*DropUserResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{94}
+	return file_unum_proto_rawDescGZIP(), []int{96}
 }
 
 type InviteRequest struct {
@@ -6434,7 +6514,7 @@ type InviteRequest struct {
 
 func (x *InviteRequest) Reset() {
 	*x = InviteRequest{}
-	mi := &file_unum_proto_msgTypes[95]
+	mi := &file_unum_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6446,7 +6526,7 @@ func (x *InviteRequest) String() string {
 func (*InviteRequest) ProtoMessage() {}
 
 func (x *InviteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[95]
+	mi := &file_unum_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6459,7 +6539,7 @@ func (x *InviteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InviteRequest.ProtoReflect.Descriptor instead.
 func (*InviteRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{95}
+	return file_unum_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *InviteRequest) GetUser() string {
@@ -6485,7 +6565,7 @@ type InviteResponse struct {
 
 func (x *InviteResponse) Reset() {
 	*x = InviteResponse{}
-	mi := &file_unum_proto_msgTypes[96]
+	mi := &file_unum_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6497,7 +6577,7 @@ func (x *InviteResponse) String() string {
 func (*InviteResponse) ProtoMessage() {}
 
 func (x *InviteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[96]
+	mi := &file_unum_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6510,7 +6590,7 @@ func (x *InviteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InviteResponse.ProtoReflect.Descriptor instead.
 func (*InviteResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{96}
+	return file_unum_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *InviteResponse) GetToken() string {
@@ -6533,7 +6613,7 @@ type LoginRequest struct {
 
 func (x *LoginRequest) Reset() {
 	*x = LoginRequest{}
-	mi := &file_unum_proto_msgTypes[97]
+	mi := &file_unum_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6545,7 +6625,7 @@ func (x *LoginRequest) String() string {
 func (*LoginRequest) ProtoMessage() {}
 
 func (x *LoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[97]
+	mi := &file_unum_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6558,7 +6638,7 @@ func (x *LoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginRequest.ProtoReflect.Descriptor instead.
 func (*LoginRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{97}
+	return file_unum_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *LoginRequest) GetToken() string {
@@ -6606,7 +6686,7 @@ type BeginLoginRequest struct {
 
 func (x *BeginLoginRequest) Reset() {
 	*x = BeginLoginRequest{}
-	mi := &file_unum_proto_msgTypes[98]
+	mi := &file_unum_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6618,7 +6698,7 @@ func (x *BeginLoginRequest) String() string {
 func (*BeginLoginRequest) ProtoMessage() {}
 
 func (x *BeginLoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[98]
+	mi := &file_unum_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6631,7 +6711,7 @@ func (x *BeginLoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginLoginRequest.ProtoReflect.Descriptor instead.
 func (*BeginLoginRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{98}
+	return file_unum_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *BeginLoginRequest) GetProvider() string {
@@ -6662,7 +6742,7 @@ type BeginLoginResponse struct {
 
 func (x *BeginLoginResponse) Reset() {
 	*x = BeginLoginResponse{}
-	mi := &file_unum_proto_msgTypes[99]
+	mi := &file_unum_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6674,7 +6754,7 @@ func (x *BeginLoginResponse) String() string {
 func (*BeginLoginResponse) ProtoMessage() {}
 
 func (x *BeginLoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[99]
+	mi := &file_unum_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6687,7 +6767,7 @@ func (x *BeginLoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginLoginResponse.ProtoReflect.Descriptor instead.
 func (*BeginLoginResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{99}
+	return file_unum_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *BeginLoginResponse) GetChallenge() []byte {
@@ -6745,7 +6825,7 @@ type LoginResponse struct {
 
 func (x *LoginResponse) Reset() {
 	*x = LoginResponse{}
-	mi := &file_unum_proto_msgTypes[100]
+	mi := &file_unum_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6757,7 +6837,7 @@ func (x *LoginResponse) String() string {
 func (*LoginResponse) ProtoMessage() {}
 
 func (x *LoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[100]
+	mi := &file_unum_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6770,7 +6850,7 @@ func (x *LoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginResponse.ProtoReflect.Descriptor instead.
 func (*LoginResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{100}
+	return file_unum_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *LoginResponse) GetUser() *User {
@@ -6817,7 +6897,7 @@ type LogoutRequest struct {
 
 func (x *LogoutRequest) Reset() {
 	*x = LogoutRequest{}
-	mi := &file_unum_proto_msgTypes[101]
+	mi := &file_unum_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6829,7 +6909,7 @@ func (x *LogoutRequest) String() string {
 func (*LogoutRequest) ProtoMessage() {}
 
 func (x *LogoutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[101]
+	mi := &file_unum_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6842,7 +6922,7 @@ func (x *LogoutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogoutRequest.ProtoReflect.Descriptor instead.
 func (*LogoutRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{101}
+	return file_unum_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *LogoutRequest) GetAccount() uint32 {
@@ -6860,7 +6940,7 @@ type LogoutResponse struct {
 
 func (x *LogoutResponse) Reset() {
 	*x = LogoutResponse{}
-	mi := &file_unum_proto_msgTypes[102]
+	mi := &file_unum_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6872,7 +6952,7 @@ func (x *LogoutResponse) String() string {
 func (*LogoutResponse) ProtoMessage() {}
 
 func (x *LogoutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[102]
+	mi := &file_unum_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6885,7 +6965,7 @@ func (x *LogoutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogoutResponse.ProtoReflect.Descriptor instead.
 func (*LogoutResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{102}
+	return file_unum_proto_rawDescGZIP(), []int{104}
 }
 
 type WhoamiRequest struct {
@@ -6896,7 +6976,7 @@ type WhoamiRequest struct {
 
 func (x *WhoamiRequest) Reset() {
 	*x = WhoamiRequest{}
-	mi := &file_unum_proto_msgTypes[103]
+	mi := &file_unum_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6908,7 +6988,7 @@ func (x *WhoamiRequest) String() string {
 func (*WhoamiRequest) ProtoMessage() {}
 
 func (x *WhoamiRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[103]
+	mi := &file_unum_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6921,7 +7001,7 @@ func (x *WhoamiRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoamiRequest.ProtoReflect.Descriptor instead.
 func (*WhoamiRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{103}
+	return file_unum_proto_rawDescGZIP(), []int{105}
 }
 
 type WhoamiResponse struct {
@@ -6936,7 +7016,7 @@ type WhoamiResponse struct {
 
 func (x *WhoamiResponse) Reset() {
 	*x = WhoamiResponse{}
-	mi := &file_unum_proto_msgTypes[104]
+	mi := &file_unum_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6948,7 +7028,7 @@ func (x *WhoamiResponse) String() string {
 func (*WhoamiResponse) ProtoMessage() {}
 
 func (x *WhoamiResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[104]
+	mi := &file_unum_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6961,7 +7041,7 @@ func (x *WhoamiResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoamiResponse.ProtoReflect.Descriptor instead.
 func (*WhoamiResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{104}
+	return file_unum_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *WhoamiResponse) GetPrincipal() string {
@@ -7000,7 +7080,7 @@ type ListLostRequest struct {
 
 func (x *ListLostRequest) Reset() {
 	*x = ListLostRequest{}
-	mi := &file_unum_proto_msgTypes[105]
+	mi := &file_unum_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7012,7 +7092,7 @@ func (x *ListLostRequest) String() string {
 func (*ListLostRequest) ProtoMessage() {}
 
 func (x *ListLostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[105]
+	mi := &file_unum_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7025,7 +7105,7 @@ func (x *ListLostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLostRequest.ProtoReflect.Descriptor instead.
 func (*ListLostRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{105}
+	return file_unum_proto_rawDescGZIP(), []int{107}
 }
 
 type ListLostResponse struct {
@@ -7037,7 +7117,7 @@ type ListLostResponse struct {
 
 func (x *ListLostResponse) Reset() {
 	*x = ListLostResponse{}
-	mi := &file_unum_proto_msgTypes[106]
+	mi := &file_unum_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7049,7 +7129,7 @@ func (x *ListLostResponse) String() string {
 func (*ListLostResponse) ProtoMessage() {}
 
 func (x *ListLostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[106]
+	mi := &file_unum_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7062,7 +7142,7 @@ func (x *ListLostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLostResponse.ProtoReflect.Descriptor instead.
 func (*ListLostResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{106}
+	return file_unum_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *ListLostResponse) GetRests() []*LostRest {
@@ -7090,7 +7170,7 @@ type LostRest struct {
 
 func (x *LostRest) Reset() {
 	*x = LostRest{}
-	mi := &file_unum_proto_msgTypes[107]
+	mi := &file_unum_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7102,7 +7182,7 @@ func (x *LostRest) String() string {
 func (*LostRest) ProtoMessage() {}
 
 func (x *LostRest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[107]
+	mi := &file_unum_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7115,7 +7195,7 @@ func (x *LostRest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostRest.ProtoReflect.Descriptor instead.
 func (*LostRest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{107}
+	return file_unum_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *LostRest) GetId() uint64 {
@@ -7191,7 +7271,7 @@ type ReadLostRequest struct {
 
 func (x *ReadLostRequest) Reset() {
 	*x = ReadLostRequest{}
-	mi := &file_unum_proto_msgTypes[108]
+	mi := &file_unum_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7203,7 +7283,7 @@ func (x *ReadLostRequest) String() string {
 func (*ReadLostRequest) ProtoMessage() {}
 
 func (x *ReadLostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[108]
+	mi := &file_unum_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7216,7 +7296,7 @@ func (x *ReadLostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLostRequest.ProtoReflect.Descriptor instead.
 func (*ReadLostRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{108}
+	return file_unum_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *ReadLostRequest) GetId() uint64 {
@@ -7246,7 +7326,7 @@ type ReadLostResponse struct {
 
 func (x *ReadLostResponse) Reset() {
 	*x = ReadLostResponse{}
-	mi := &file_unum_proto_msgTypes[109]
+	mi := &file_unum_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7258,7 +7338,7 @@ func (x *ReadLostResponse) String() string {
 func (*ReadLostResponse) ProtoMessage() {}
 
 func (x *ReadLostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[109]
+	mi := &file_unum_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7271,7 +7351,7 @@ func (x *ReadLostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLostResponse.ProtoReflect.Descriptor instead.
 func (*ReadLostResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{109}
+	return file_unum_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *ReadLostResponse) GetFile() *LostFile {
@@ -7331,7 +7411,7 @@ type LostFile struct {
 
 func (x *LostFile) Reset() {
 	*x = LostFile{}
-	mi := &file_unum_proto_msgTypes[110]
+	mi := &file_unum_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7343,7 +7423,7 @@ func (x *LostFile) String() string {
 func (*LostFile) ProtoMessage() {}
 
 func (x *LostFile) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[110]
+	mi := &file_unum_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7356,7 +7436,7 @@ func (x *LostFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostFile.ProtoReflect.Descriptor instead.
 func (*LostFile) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{110}
+	return file_unum_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *LostFile) GetPath() []byte {
@@ -7480,7 +7560,7 @@ type DropLostRequest struct {
 
 func (x *DropLostRequest) Reset() {
 	*x = DropLostRequest{}
-	mi := &file_unum_proto_msgTypes[111]
+	mi := &file_unum_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7492,7 +7572,7 @@ func (x *DropLostRequest) String() string {
 func (*DropLostRequest) ProtoMessage() {}
 
 func (x *DropLostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[111]
+	mi := &file_unum_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7505,7 +7585,7 @@ func (x *DropLostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropLostRequest.ProtoReflect.Descriptor instead.
 func (*DropLostRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{111}
+	return file_unum_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *DropLostRequest) GetId() uint64 {
@@ -7523,7 +7603,7 @@ type DropLostResponse struct {
 
 func (x *DropLostResponse) Reset() {
 	*x = DropLostResponse{}
-	mi := &file_unum_proto_msgTypes[112]
+	mi := &file_unum_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7535,7 +7615,7 @@ func (x *DropLostResponse) String() string {
 func (*DropLostResponse) ProtoMessage() {}
 
 func (x *DropLostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[112]
+	mi := &file_unum_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7548,7 +7628,7 @@ func (x *DropLostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropLostResponse.ProtoReflect.Descriptor instead.
 func (*DropLostResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{112}
+	return file_unum_proto_rawDescGZIP(), []int{114}
 }
 
 type CheckRequest struct {
@@ -7563,7 +7643,7 @@ type CheckRequest struct {
 
 func (x *CheckRequest) Reset() {
 	*x = CheckRequest{}
-	mi := &file_unum_proto_msgTypes[113]
+	mi := &file_unum_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7575,7 +7655,7 @@ func (x *CheckRequest) String() string {
 func (*CheckRequest) ProtoMessage() {}
 
 func (x *CheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[113]
+	mi := &file_unum_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7588,7 +7668,7 @@ func (x *CheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckRequest.ProtoReflect.Descriptor instead.
 func (*CheckRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{113}
+	return file_unum_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *CheckRequest) GetVolumes() []string {
@@ -7631,7 +7711,7 @@ type CheckResponse struct {
 
 func (x *CheckResponse) Reset() {
 	*x = CheckResponse{}
-	mi := &file_unum_proto_msgTypes[114]
+	mi := &file_unum_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7643,7 +7723,7 @@ func (x *CheckResponse) String() string {
 func (*CheckResponse) ProtoMessage() {}
 
 func (x *CheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[114]
+	mi := &file_unum_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7656,7 +7736,7 @@ func (x *CheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResponse.ProtoReflect.Descriptor instead.
 func (*CheckResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{114}
+	return file_unum_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *CheckResponse) GetDoing() string {
@@ -7698,7 +7778,7 @@ type Fault struct {
 
 func (x *Fault) Reset() {
 	*x = Fault{}
-	mi := &file_unum_proto_msgTypes[115]
+	mi := &file_unum_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7710,7 +7790,7 @@ func (x *Fault) String() string {
 func (*Fault) ProtoMessage() {}
 
 func (x *Fault) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[115]
+	mi := &file_unum_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7723,7 +7803,7 @@ func (x *Fault) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fault.ProtoReflect.Descriptor instead.
 func (*Fault) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{115}
+	return file_unum_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *Fault) GetVolume() string {
@@ -7803,7 +7883,7 @@ type CheckedVolume struct {
 
 func (x *CheckedVolume) Reset() {
 	*x = CheckedVolume{}
-	mi := &file_unum_proto_msgTypes[116]
+	mi := &file_unum_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7815,7 +7895,7 @@ func (x *CheckedVolume) String() string {
 func (*CheckedVolume) ProtoMessage() {}
 
 func (x *CheckedVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[116]
+	mi := &file_unum_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7828,7 +7908,7 @@ func (x *CheckedVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckedVolume.ProtoReflect.Descriptor instead.
 func (*CheckedVolume) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{116}
+	return file_unum_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *CheckedVolume) GetName() string {
@@ -7882,7 +7962,7 @@ type RoomRequest struct {
 
 func (x *RoomRequest) Reset() {
 	*x = RoomRequest{}
-	mi := &file_unum_proto_msgTypes[117]
+	mi := &file_unum_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7894,7 +7974,7 @@ func (x *RoomRequest) String() string {
 func (*RoomRequest) ProtoMessage() {}
 
 func (x *RoomRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[117]
+	mi := &file_unum_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7907,7 +7987,7 @@ func (x *RoomRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoomRequest.ProtoReflect.Descriptor instead.
 func (*RoomRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{117}
+	return file_unum_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *RoomRequest) GetFirst() uint32 {
@@ -7935,7 +8015,7 @@ type RoomResponse struct {
 
 func (x *RoomResponse) Reset() {
 	*x = RoomResponse{}
-	mi := &file_unum_proto_msgTypes[118]
+	mi := &file_unum_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7947,7 +8027,7 @@ func (x *RoomResponse) String() string {
 func (*RoomResponse) ProtoMessage() {}
 
 func (x *RoomResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[118]
+	mi := &file_unum_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7960,7 +8040,7 @@ func (x *RoomResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoomResponse.ProtoReflect.Descriptor instead.
 func (*RoomResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{118}
+	return file_unum_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *RoomResponse) GetDisks() []*Disk {
@@ -8041,7 +8121,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_unum_proto_msgTypes[119]
+	mi := &file_unum_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8053,7 +8133,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[119]
+	mi := &file_unum_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8066,7 +8146,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{119}
+	return file_unum_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *Disk) GetNode() uint64 {
@@ -8124,7 +8204,7 @@ type VolumeRoom struct {
 
 func (x *VolumeRoom) Reset() {
 	*x = VolumeRoom{}
-	mi := &file_unum_proto_msgTypes[120]
+	mi := &file_unum_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8136,7 +8216,7 @@ func (x *VolumeRoom) String() string {
 func (*VolumeRoom) ProtoMessage() {}
 
 func (x *VolumeRoom) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[120]
+	mi := &file_unum_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8149,7 +8229,7 @@ func (x *VolumeRoom) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeRoom.ProtoReflect.Descriptor instead.
 func (*VolumeRoom) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{120}
+	return file_unum_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *VolumeRoom) GetVolume() *Volume {
@@ -8192,7 +8272,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_unum_proto_msgTypes[121]
+	mi := &file_unum_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8204,7 +8284,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[121]
+	mi := &file_unum_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8217,7 +8297,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{121}
+	return file_unum_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *UsageRequest) GetPaths() [][]byte {
@@ -8258,7 +8338,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_unum_proto_msgTypes[122]
+	mi := &file_unum_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8270,7 +8350,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[122]
+	mi := &file_unum_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8283,7 +8363,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{122}
+	return file_unum_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *UsageResponse) GetEntries() []*UsageEntry {
@@ -8309,7 +8389,7 @@ type UsageEntry struct {
 
 func (x *UsageEntry) Reset() {
 	*x = UsageEntry{}
-	mi := &file_unum_proto_msgTypes[123]
+	mi := &file_unum_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8321,7 +8401,7 @@ func (x *UsageEntry) String() string {
 func (*UsageEntry) ProtoMessage() {}
 
 func (x *UsageEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[123]
+	mi := &file_unum_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8334,7 +8414,7 @@ func (x *UsageEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageEntry.ProtoReflect.Descriptor instead.
 func (*UsageEntry) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{123}
+	return file_unum_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *UsageEntry) GetAsked() uint32 {
@@ -8409,7 +8489,7 @@ type FindRequest struct {
 
 func (x *FindRequest) Reset() {
 	*x = FindRequest{}
-	mi := &file_unum_proto_msgTypes[124]
+	mi := &file_unum_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8421,7 +8501,7 @@ func (x *FindRequest) String() string {
 func (*FindRequest) ProtoMessage() {}
 
 func (x *FindRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[124]
+	mi := &file_unum_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8434,7 +8514,7 @@ func (x *FindRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindRequest.ProtoReflect.Descriptor instead.
 func (*FindRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{124}
+	return file_unum_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *FindRequest) GetPath() []byte {
@@ -8553,7 +8633,7 @@ type FindPattern struct {
 
 func (x *FindPattern) Reset() {
 	*x = FindPattern{}
-	mi := &file_unum_proto_msgTypes[125]
+	mi := &file_unum_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8565,7 +8645,7 @@ func (x *FindPattern) String() string {
 func (*FindPattern) ProtoMessage() {}
 
 func (x *FindPattern) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[125]
+	mi := &file_unum_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8578,7 +8658,7 @@ func (x *FindPattern) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindPattern.ProtoReflect.Descriptor instead.
 func (*FindPattern) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{125}
+	return file_unum_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *FindPattern) GetText() string {
@@ -8606,7 +8686,7 @@ type FindRange struct {
 
 func (x *FindRange) Reset() {
 	*x = FindRange{}
-	mi := &file_unum_proto_msgTypes[126]
+	mi := &file_unum_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8618,7 +8698,7 @@ func (x *FindRange) String() string {
 func (*FindRange) ProtoMessage() {}
 
 func (x *FindRange) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[126]
+	mi := &file_unum_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8631,7 +8711,7 @@ func (x *FindRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindRange.ProtoReflect.Descriptor instead.
 func (*FindRange) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{126}
+	return file_unum_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *FindRange) GetMin() int64 {
@@ -8660,7 +8740,7 @@ type FindResponse struct {
 
 func (x *FindResponse) Reset() {
 	*x = FindResponse{}
-	mi := &file_unum_proto_msgTypes[127]
+	mi := &file_unum_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8672,7 +8752,7 @@ func (x *FindResponse) String() string {
 func (*FindResponse) ProtoMessage() {}
 
 func (x *FindResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[127]
+	mi := &file_unum_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8685,7 +8765,7 @@ func (x *FindResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindResponse.ProtoReflect.Descriptor instead.
 func (*FindResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{127}
+	return file_unum_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *FindResponse) GetPaths() [][]byte {
@@ -8722,7 +8802,7 @@ type FindDetails struct {
 
 func (x *FindDetails) Reset() {
 	*x = FindDetails{}
-	mi := &file_unum_proto_msgTypes[128]
+	mi := &file_unum_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8734,7 +8814,7 @@ func (x *FindDetails) String() string {
 func (*FindDetails) ProtoMessage() {}
 
 func (x *FindDetails) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[128]
+	mi := &file_unum_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8747,7 +8827,7 @@ func (x *FindDetails) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindDetails.ProtoReflect.Descriptor instead.
 func (*FindDetails) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{128}
+	return file_unum_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *FindDetails) GetMode() uint32 {
@@ -8796,7 +8876,7 @@ type FindProblem struct {
 
 func (x *FindProblem) Reset() {
 	*x = FindProblem{}
-	mi := &file_unum_proto_msgTypes[129]
+	mi := &file_unum_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8808,7 +8888,7 @@ func (x *FindProblem) String() string {
 func (*FindProblem) ProtoMessage() {}
 
 func (x *FindProblem) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[129]
+	mi := &file_unum_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8821,7 +8901,7 @@ func (x *FindProblem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindProblem.ProtoReflect.Descriptor instead.
 func (*FindProblem) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{129}
+	return file_unum_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *FindProblem) GetPath() []byte {
@@ -8853,7 +8933,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_unum_proto_msgTypes[130]
+	mi := &file_unum_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8865,7 +8945,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[130]
+	mi := &file_unum_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8878,7 +8958,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{130}
+	return file_unum_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *Snapshot) GetVolume() string {
@@ -8943,7 +9023,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_unum_proto_msgTypes[131]
+	mi := &file_unum_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8955,7 +9035,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[131]
+	mi := &file_unum_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8968,7 +9048,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{131}
+	return file_unum_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *SnapshotRequest) GetVolume() string {
@@ -9010,7 +9090,7 @@ type SnapshotResponse struct {
 
 func (x *SnapshotResponse) Reset() {
 	*x = SnapshotResponse{}
-	mi := &file_unum_proto_msgTypes[132]
+	mi := &file_unum_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9022,7 +9102,7 @@ func (x *SnapshotResponse) String() string {
 func (*SnapshotResponse) ProtoMessage() {}
 
 func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[132]
+	mi := &file_unum_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9035,7 +9115,7 @@ func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{132}
+	return file_unum_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *SnapshotResponse) GetSnapshot() *Snapshot {
@@ -9064,7 +9144,7 @@ type ListSnapshotsRequest struct {
 
 func (x *ListSnapshotsRequest) Reset() {
 	*x = ListSnapshotsRequest{}
-	mi := &file_unum_proto_msgTypes[133]
+	mi := &file_unum_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9076,7 +9156,7 @@ func (x *ListSnapshotsRequest) String() string {
 func (*ListSnapshotsRequest) ProtoMessage() {}
 
 func (x *ListSnapshotsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[133]
+	mi := &file_unum_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9089,7 +9169,7 @@ func (x *ListSnapshotsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSnapshotsRequest.ProtoReflect.Descriptor instead.
 func (*ListSnapshotsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{133}
+	return file_unum_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *ListSnapshotsRequest) GetVolume() string {
@@ -9123,7 +9203,7 @@ type ListSnapshotsResponse struct {
 
 func (x *ListSnapshotsResponse) Reset() {
 	*x = ListSnapshotsResponse{}
-	mi := &file_unum_proto_msgTypes[134]
+	mi := &file_unum_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9135,7 +9215,7 @@ func (x *ListSnapshotsResponse) String() string {
 func (*ListSnapshotsResponse) ProtoMessage() {}
 
 func (x *ListSnapshotsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[134]
+	mi := &file_unum_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9148,7 +9228,7 @@ func (x *ListSnapshotsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSnapshotsResponse.ProtoReflect.Descriptor instead.
 func (*ListSnapshotsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{134}
+	return file_unum_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *ListSnapshotsResponse) GetSnapshots() []*Snapshot {
@@ -9175,7 +9255,7 @@ type DeleteSnapshotRequest struct {
 
 func (x *DeleteSnapshotRequest) Reset() {
 	*x = DeleteSnapshotRequest{}
-	mi := &file_unum_proto_msgTypes[135]
+	mi := &file_unum_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9187,7 +9267,7 @@ func (x *DeleteSnapshotRequest) String() string {
 func (*DeleteSnapshotRequest) ProtoMessage() {}
 
 func (x *DeleteSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[135]
+	mi := &file_unum_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9200,7 +9280,7 @@ func (x *DeleteSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*DeleteSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{135}
+	return file_unum_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *DeleteSnapshotRequest) GetVolume() string {
@@ -9225,7 +9305,7 @@ type DeleteSnapshotResponse struct {
 
 func (x *DeleteSnapshotResponse) Reset() {
 	*x = DeleteSnapshotResponse{}
-	mi := &file_unum_proto_msgTypes[136]
+	mi := &file_unum_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9237,7 +9317,7 @@ func (x *DeleteSnapshotResponse) String() string {
 func (*DeleteSnapshotResponse) ProtoMessage() {}
 
 func (x *DeleteSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[136]
+	mi := &file_unum_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9250,7 +9330,7 @@ func (x *DeleteSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*DeleteSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{136}
+	return file_unum_proto_rawDescGZIP(), []int{138}
 }
 
 type SendRequest struct {
@@ -9268,7 +9348,7 @@ type SendRequest struct {
 
 func (x *SendRequest) Reset() {
 	*x = SendRequest{}
-	mi := &file_unum_proto_msgTypes[137]
+	mi := &file_unum_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9280,7 +9360,7 @@ func (x *SendRequest) String() string {
 func (*SendRequest) ProtoMessage() {}
 
 func (x *SendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[137]
+	mi := &file_unum_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9293,7 +9373,7 @@ func (x *SendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendRequest.ProtoReflect.Descriptor instead.
 func (*SendRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{137}
+	return file_unum_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *SendRequest) GetVolume() string {
@@ -9355,7 +9435,7 @@ type SendResponse struct {
 
 func (x *SendResponse) Reset() {
 	*x = SendResponse{}
-	mi := &file_unum_proto_msgTypes[138]
+	mi := &file_unum_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9367,7 +9447,7 @@ func (x *SendResponse) String() string {
 func (*SendResponse) ProtoMessage() {}
 
 func (x *SendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[138]
+	mi := &file_unum_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9380,7 +9460,7 @@ func (x *SendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendResponse.ProtoReflect.Descriptor instead.
 func (*SendResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{138}
+	return file_unum_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *SendResponse) GetData() []byte {
@@ -9408,7 +9488,7 @@ type CompareRequest struct {
 
 func (x *CompareRequest) Reset() {
 	*x = CompareRequest{}
-	mi := &file_unum_proto_msgTypes[139]
+	mi := &file_unum_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9420,7 +9500,7 @@ func (x *CompareRequest) String() string {
 func (*CompareRequest) ProtoMessage() {}
 
 func (x *CompareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[139]
+	mi := &file_unum_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9433,7 +9513,7 @@ func (x *CompareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareRequest.ProtoReflect.Descriptor instead.
 func (*CompareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{139}
+	return file_unum_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *CompareRequest) GetVolume() string {
@@ -9467,7 +9547,7 @@ type CompareResponse struct {
 
 func (x *CompareResponse) Reset() {
 	*x = CompareResponse{}
-	mi := &file_unum_proto_msgTypes[140]
+	mi := &file_unum_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9479,7 +9559,7 @@ func (x *CompareResponse) String() string {
 func (*CompareResponse) ProtoMessage() {}
 
 func (x *CompareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[140]
+	mi := &file_unum_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9492,7 +9572,7 @@ func (x *CompareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareResponse.ProtoReflect.Descriptor instead.
 func (*CompareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{140}
+	return file_unum_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *CompareResponse) GetDiffers() bool {
@@ -9539,7 +9619,7 @@ type Volume struct {
 
 func (x *Volume) Reset() {
 	*x = Volume{}
-	mi := &file_unum_proto_msgTypes[141]
+	mi := &file_unum_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9551,7 +9631,7 @@ func (x *Volume) String() string {
 func (*Volume) ProtoMessage() {}
 
 func (x *Volume) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[141]
+	mi := &file_unum_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9564,7 +9644,7 @@ func (x *Volume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Volume.ProtoReflect.Descriptor instead.
 func (*Volume) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{141}
+	return file_unum_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *Volume) GetId() uint32 {
@@ -9733,7 +9813,7 @@ type Stripes struct {
 
 func (x *Stripes) Reset() {
 	*x = Stripes{}
-	mi := &file_unum_proto_msgTypes[142]
+	mi := &file_unum_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9745,7 +9825,7 @@ func (x *Stripes) String() string {
 func (*Stripes) ProtoMessage() {}
 
 func (x *Stripes) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[142]
+	mi := &file_unum_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9758,7 +9838,7 @@ func (x *Stripes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stripes.ProtoReflect.Descriptor instead.
 func (*Stripes) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{142}
+	return file_unum_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *Stripes) GetData() uint32 {
@@ -9793,7 +9873,7 @@ type ListVolumesRequest struct {
 
 func (x *ListVolumesRequest) Reset() {
 	*x = ListVolumesRequest{}
-	mi := &file_unum_proto_msgTypes[143]
+	mi := &file_unum_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9805,7 +9885,7 @@ func (x *ListVolumesRequest) String() string {
 func (*ListVolumesRequest) ProtoMessage() {}
 
 func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[143]
+	mi := &file_unum_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9818,7 +9898,7 @@ func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesRequest.ProtoReflect.Descriptor instead.
 func (*ListVolumesRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{143}
+	return file_unum_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *ListVolumesRequest) GetFirst() uint32 {
@@ -9845,7 +9925,7 @@ type ListVolumesResponse struct {
 
 func (x *ListVolumesResponse) Reset() {
 	*x = ListVolumesResponse{}
-	mi := &file_unum_proto_msgTypes[144]
+	mi := &file_unum_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9857,7 +9937,7 @@ func (x *ListVolumesResponse) String() string {
 func (*ListVolumesResponse) ProtoMessage() {}
 
 func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[144]
+	mi := &file_unum_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9870,7 +9950,7 @@ func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesResponse.ProtoReflect.Descriptor instead.
 func (*ListVolumesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{144}
+	return file_unum_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *ListVolumesResponse) GetVolumes() []*Volume {
@@ -9897,7 +9977,7 @@ type CreateVolumeRequest struct {
 
 func (x *CreateVolumeRequest) Reset() {
 	*x = CreateVolumeRequest{}
-	mi := &file_unum_proto_msgTypes[145]
+	mi := &file_unum_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9909,7 +9989,7 @@ func (x *CreateVolumeRequest) String() string {
 func (*CreateVolumeRequest) ProtoMessage() {}
 
 func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[145]
+	mi := &file_unum_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9922,7 +10002,7 @@ func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumeRequest.ProtoReflect.Descriptor instead.
 func (*CreateVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{145}
+	return file_unum_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *CreateVolumeRequest) GetName() string {
@@ -9963,7 +10043,7 @@ type SetVolumeRequest struct {
 
 func (x *SetVolumeRequest) Reset() {
 	*x = SetVolumeRequest{}
-	mi := &file_unum_proto_msgTypes[146]
+	mi := &file_unum_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9975,7 +10055,7 @@ func (x *SetVolumeRequest) String() string {
 func (*SetVolumeRequest) ProtoMessage() {}
 
 func (x *SetVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[146]
+	mi := &file_unum_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9988,7 +10068,7 @@ func (x *SetVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVolumeRequest.ProtoReflect.Descriptor instead.
 func (*SetVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{146}
+	return file_unum_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *SetVolumeRequest) GetName() string {
@@ -10098,7 +10178,7 @@ type UserQuotas struct {
 
 func (x *UserQuotas) Reset() {
 	*x = UserQuotas{}
-	mi := &file_unum_proto_msgTypes[147]
+	mi := &file_unum_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10110,7 +10190,7 @@ func (x *UserQuotas) String() string {
 func (*UserQuotas) ProtoMessage() {}
 
 func (x *UserQuotas) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[147]
+	mi := &file_unum_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10123,7 +10203,7 @@ func (x *UserQuotas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserQuotas.ProtoReflect.Descriptor instead.
 func (*UserQuotas) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{147}
+	return file_unum_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *UserQuotas) GetList() []*UserQuotas_Exception {
@@ -10143,7 +10223,7 @@ type QuotaRequest struct {
 
 func (x *QuotaRequest) Reset() {
 	*x = QuotaRequest{}
-	mi := &file_unum_proto_msgTypes[148]
+	mi := &file_unum_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10155,7 +10235,7 @@ func (x *QuotaRequest) String() string {
 func (*QuotaRequest) ProtoMessage() {}
 
 func (x *QuotaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[148]
+	mi := &file_unum_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10168,7 +10248,7 @@ func (x *QuotaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaRequest.ProtoReflect.Descriptor instead.
 func (*QuotaRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{148}
+	return file_unum_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *QuotaRequest) GetVolume() string {
@@ -10195,7 +10275,7 @@ type QuotaResponse struct {
 
 func (x *QuotaResponse) Reset() {
 	*x = QuotaResponse{}
-	mi := &file_unum_proto_msgTypes[149]
+	mi := &file_unum_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10207,7 +10287,7 @@ func (x *QuotaResponse) String() string {
 func (*QuotaResponse) ProtoMessage() {}
 
 func (x *QuotaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[149]
+	mi := &file_unum_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10220,7 +10300,7 @@ func (x *QuotaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaResponse.ProtoReflect.Descriptor instead.
 func (*QuotaResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{149}
+	return file_unum_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *QuotaResponse) GetVolume() *Volume {
@@ -10251,7 +10331,7 @@ type UserUsage struct {
 
 func (x *UserUsage) Reset() {
 	*x = UserUsage{}
-	mi := &file_unum_proto_msgTypes[150]
+	mi := &file_unum_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10263,7 +10343,7 @@ func (x *UserUsage) String() string {
 func (*UserUsage) ProtoMessage() {}
 
 func (x *UserUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[150]
+	mi := &file_unum_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10276,7 +10356,7 @@ func (x *UserUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserUsage.ProtoReflect.Descriptor instead.
 func (*UserUsage) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{150}
+	return file_unum_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *UserUsage) GetUid() uint32 {
@@ -10330,7 +10410,7 @@ type SetVolumeResponse struct {
 
 func (x *SetVolumeResponse) Reset() {
 	*x = SetVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[151]
+	mi := &file_unum_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10342,7 +10422,7 @@ func (x *SetVolumeResponse) String() string {
 func (*SetVolumeResponse) ProtoMessage() {}
 
 func (x *SetVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[151]
+	mi := &file_unum_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10355,7 +10435,7 @@ func (x *SetVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVolumeResponse.ProtoReflect.Descriptor instead.
 func (*SetVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{151}
+	return file_unum_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *SetVolumeResponse) GetVolume() *Volume {
@@ -10375,7 +10455,7 @@ type CreateVolumeResponse struct {
 
 func (x *CreateVolumeResponse) Reset() {
 	*x = CreateVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[152]
+	mi := &file_unum_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10387,7 +10467,7 @@ func (x *CreateVolumeResponse) String() string {
 func (*CreateVolumeResponse) ProtoMessage() {}
 
 func (x *CreateVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[152]
+	mi := &file_unum_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10400,7 +10480,7 @@ func (x *CreateVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumeResponse.ProtoReflect.Descriptor instead.
 func (*CreateVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{152}
+	return file_unum_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *CreateVolumeResponse) GetVolume() *Volume {
@@ -10427,7 +10507,7 @@ type DeleteVolumeRequest struct {
 
 func (x *DeleteVolumeRequest) Reset() {
 	*x = DeleteVolumeRequest{}
-	mi := &file_unum_proto_msgTypes[153]
+	mi := &file_unum_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10439,7 +10519,7 @@ func (x *DeleteVolumeRequest) String() string {
 func (*DeleteVolumeRequest) ProtoMessage() {}
 
 func (x *DeleteVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[153]
+	mi := &file_unum_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10452,7 +10532,7 @@ func (x *DeleteVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeRequest.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{153}
+	return file_unum_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *DeleteVolumeRequest) GetName() string {
@@ -10477,7 +10557,7 @@ type DeleteVolumeResponse struct {
 
 func (x *DeleteVolumeResponse) Reset() {
 	*x = DeleteVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[154]
+	mi := &file_unum_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10489,7 +10569,7 @@ func (x *DeleteVolumeResponse) String() string {
 func (*DeleteVolumeResponse) ProtoMessage() {}
 
 func (x *DeleteVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[154]
+	mi := &file_unum_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10502,7 +10582,7 @@ func (x *DeleteVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeResponse.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{154}
+	return file_unum_proto_rawDescGZIP(), []int{156}
 }
 
 // Amount is what a node has, or what a job needs on each of its nodes.
@@ -10517,7 +10597,7 @@ type Amount struct {
 
 func (x *Amount) Reset() {
 	*x = Amount{}
-	mi := &file_unum_proto_msgTypes[155]
+	mi := &file_unum_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10529,7 +10609,7 @@ func (x *Amount) String() string {
 func (*Amount) ProtoMessage() {}
 
 func (x *Amount) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[155]
+	mi := &file_unum_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10542,7 +10622,7 @@ func (x *Amount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Amount.ProtoReflect.Descriptor instead.
 func (*Amount) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{155}
+	return file_unum_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *Amount) GetMilliCpus() int64 {
@@ -10578,7 +10658,7 @@ type IndexRange struct {
 
 func (x *IndexRange) Reset() {
 	*x = IndexRange{}
-	mi := &file_unum_proto_msgTypes[156]
+	mi := &file_unum_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10590,7 +10670,7 @@ func (x *IndexRange) String() string {
 func (*IndexRange) ProtoMessage() {}
 
 func (x *IndexRange) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[156]
+	mi := &file_unum_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10603,7 +10683,7 @@ func (x *IndexRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IndexRange.ProtoReflect.Descriptor instead.
 func (*IndexRange) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{156}
+	return file_unum_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *IndexRange) GetFirst() uint32 {
@@ -10639,7 +10719,7 @@ type Dependency struct {
 
 func (x *Dependency) Reset() {
 	*x = Dependency{}
-	mi := &file_unum_proto_msgTypes[157]
+	mi := &file_unum_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10651,7 +10731,7 @@ func (x *Dependency) String() string {
 func (*Dependency) ProtoMessage() {}
 
 func (x *Dependency) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[157]
+	mi := &file_unum_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10664,7 +10744,7 @@ func (x *Dependency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dependency.ProtoReflect.Descriptor instead.
 func (*Dependency) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{157}
+	return file_unum_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *Dependency) GetJob() uint64 {
@@ -10707,7 +10787,7 @@ type Layout struct {
 
 func (x *Layout) Reset() {
 	*x = Layout{}
-	mi := &file_unum_proto_msgTypes[158]
+	mi := &file_unum_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10719,7 +10799,7 @@ func (x *Layout) String() string {
 func (*Layout) ProtoMessage() {}
 
 func (x *Layout) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[158]
+	mi := &file_unum_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10732,7 +10812,7 @@ func (x *Layout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Layout.ProtoReflect.Descriptor instead.
 func (*Layout) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{158}
+	return file_unum_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *Layout) GetNodes() uint32 {
@@ -10773,7 +10853,7 @@ type Mail struct {
 
 func (x *Mail) Reset() {
 	*x = Mail{}
-	mi := &file_unum_proto_msgTypes[159]
+	mi := &file_unum_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10785,7 +10865,7 @@ func (x *Mail) String() string {
 func (*Mail) ProtoMessage() {}
 
 func (x *Mail) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[159]
+	mi := &file_unum_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10798,7 +10878,7 @@ func (x *Mail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mail.ProtoReflect.Descriptor instead.
 func (*Mail) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{159}
+	return file_unum_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *Mail) GetTo() string {
@@ -10868,7 +10948,7 @@ type ResourceLimit struct {
 
 func (x *ResourceLimit) Reset() {
 	*x = ResourceLimit{}
-	mi := &file_unum_proto_msgTypes[160]
+	mi := &file_unum_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10880,7 +10960,7 @@ func (x *ResourceLimit) String() string {
 func (*ResourceLimit) ProtoMessage() {}
 
 func (x *ResourceLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[160]
+	mi := &file_unum_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10893,7 +10973,7 @@ func (x *ResourceLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResourceLimit.ProtoReflect.Descriptor instead.
 func (*ResourceLimit) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{160}
+	return file_unum_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *ResourceLimit) GetResource() int32 {
@@ -10988,7 +11068,7 @@ type SubmitRequest struct {
 
 func (x *SubmitRequest) Reset() {
 	*x = SubmitRequest{}
-	mi := &file_unum_proto_msgTypes[161]
+	mi := &file_unum_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11000,7 +11080,7 @@ func (x *SubmitRequest) String() string {
 func (*SubmitRequest) ProtoMessage() {}
 
 func (x *SubmitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[161]
+	mi := &file_unum_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11013,7 +11093,7 @@ func (x *SubmitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubmitRequest.ProtoReflect.Descriptor instead.
 func (*SubmitRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{161}
+	return file_unum_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *SubmitRequest) GetMounts() []string {
@@ -11411,7 +11491,7 @@ type SubmitResponse struct {
 
 func (x *SubmitResponse) Reset() {
 	*x = SubmitResponse{}
-	mi := &file_unum_proto_msgTypes[162]
+	mi := &file_unum_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11423,7 +11503,7 @@ func (x *SubmitResponse) String() string {
 func (*SubmitResponse) ProtoMessage() {}
 
 func (x *SubmitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[162]
+	mi := &file_unum_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11436,7 +11516,7 @@ func (x *SubmitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubmitResponse.ProtoReflect.Descriptor instead.
 func (*SubmitResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{162}
+	return file_unum_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *SubmitResponse) GetJob() uint64 {
@@ -11467,7 +11547,7 @@ type ListQueueRequest struct {
 
 func (x *ListQueueRequest) Reset() {
 	*x = ListQueueRequest{}
-	mi := &file_unum_proto_msgTypes[163]
+	mi := &file_unum_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11479,7 +11559,7 @@ func (x *ListQueueRequest) String() string {
 func (*ListQueueRequest) ProtoMessage() {}
 
 func (x *ListQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[163]
+	mi := &file_unum_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11492,7 +11572,7 @@ func (x *ListQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueueRequest.ProtoReflect.Descriptor instead.
 func (*ListQueueRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{163}
+	return file_unum_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *ListQueueRequest) GetJobs() []uint64 {
@@ -11532,7 +11612,7 @@ type ListQueueResponse struct {
 
 func (x *ListQueueResponse) Reset() {
 	*x = ListQueueResponse{}
-	mi := &file_unum_proto_msgTypes[164]
+	mi := &file_unum_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11544,7 +11624,7 @@ func (x *ListQueueResponse) String() string {
 func (*ListQueueResponse) ProtoMessage() {}
 
 func (x *ListQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[164]
+	mi := &file_unum_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11557,7 +11637,7 @@ func (x *ListQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueueResponse.ProtoReflect.Descriptor instead.
 func (*ListQueueResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{164}
+	return file_unum_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *ListQueueResponse) GetEntries() []*QueueEntry {
@@ -11624,7 +11704,7 @@ type QueueEntry struct {
 
 func (x *QueueEntry) Reset() {
 	*x = QueueEntry{}
-	mi := &file_unum_proto_msgTypes[165]
+	mi := &file_unum_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11636,7 +11716,7 @@ func (x *QueueEntry) String() string {
 func (*QueueEntry) ProtoMessage() {}
 
 func (x *QueueEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[165]
+	mi := &file_unum_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11649,7 +11729,7 @@ func (x *QueueEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueEntry.ProtoReflect.Descriptor instead.
 func (*QueueEntry) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{165}
+	return file_unum_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *QueueEntry) GetJob() uint64 {
@@ -11981,7 +12061,7 @@ type Migration struct {
 
 func (x *Migration) Reset() {
 	*x = Migration{}
-	mi := &file_unum_proto_msgTypes[166]
+	mi := &file_unum_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11993,7 +12073,7 @@ func (x *Migration) String() string {
 func (*Migration) ProtoMessage() {}
 
 func (x *Migration) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[166]
+	mi := &file_unum_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12006,7 +12086,7 @@ func (x *Migration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Migration.ProtoReflect.Descriptor instead.
 func (*Migration) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{166}
+	return file_unum_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *Migration) GetNumber() uint64 {
@@ -12066,7 +12146,7 @@ type Step struct {
 
 func (x *Step) Reset() {
 	*x = Step{}
-	mi := &file_unum_proto_msgTypes[167]
+	mi := &file_unum_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12078,7 +12158,7 @@ func (x *Step) String() string {
 func (*Step) ProtoMessage() {}
 
 func (x *Step) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[167]
+	mi := &file_unum_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12091,7 +12171,7 @@ func (x *Step) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Step.ProtoReflect.Descriptor instead.
 func (*Step) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{167}
+	return file_unum_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *Step) GetNumber() uint32 {
@@ -12207,7 +12287,7 @@ type UpdateJobRequest struct {
 
 func (x *UpdateJobRequest) Reset() {
 	*x = UpdateJobRequest{}
-	mi := &file_unum_proto_msgTypes[168]
+	mi := &file_unum_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12219,7 +12299,7 @@ func (x *UpdateJobRequest) String() string {
 func (*UpdateJobRequest) ProtoMessage() {}
 
 func (x *UpdateJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[168]
+	mi := &file_unum_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12232,7 +12312,7 @@ func (x *UpdateJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobRequest.ProtoReflect.Descriptor instead.
 func (*UpdateJobRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{168}
+	return file_unum_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *UpdateJobRequest) GetJob() uint64 {
@@ -12328,7 +12408,7 @@ type UpdateJobResponse struct {
 
 func (x *UpdateJobResponse) Reset() {
 	*x = UpdateJobResponse{}
-	mi := &file_unum_proto_msgTypes[169]
+	mi := &file_unum_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12340,7 +12420,7 @@ func (x *UpdateJobResponse) String() string {
 func (*UpdateJobResponse) ProtoMessage() {}
 
 func (x *UpdateJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[169]
+	mi := &file_unum_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12353,7 +12433,7 @@ func (x *UpdateJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobResponse.ProtoReflect.Descriptor instead.
 func (*UpdateJobResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{169}
+	return file_unum_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *UpdateJobResponse) GetRemarks() []string {
@@ -12383,7 +12463,7 @@ type Partition struct {
 
 func (x *Partition) Reset() {
 	*x = Partition{}
-	mi := &file_unum_proto_msgTypes[170]
+	mi := &file_unum_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12395,7 +12475,7 @@ func (x *Partition) String() string {
 func (*Partition) ProtoMessage() {}
 
 func (x *Partition) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[170]
+	mi := &file_unum_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12408,7 +12488,7 @@ func (x *Partition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Partition.ProtoReflect.Descriptor instead.
 func (*Partition) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{170}
+	return file_unum_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *Partition) GetName() string {
@@ -12500,7 +12580,7 @@ type License struct {
 
 func (x *License) Reset() {
 	*x = License{}
-	mi := &file_unum_proto_msgTypes[171]
+	mi := &file_unum_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12512,7 +12592,7 @@ func (x *License) String() string {
 func (*License) ProtoMessage() {}
 
 func (x *License) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[171]
+	mi := &file_unum_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12525,7 +12605,7 @@ func (x *License) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use License.ProtoReflect.Descriptor instead.
 func (*License) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{171}
+	return file_unum_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *License) GetName() string {
@@ -12564,7 +12644,7 @@ type Reservation struct {
 
 func (x *Reservation) Reset() {
 	*x = Reservation{}
-	mi := &file_unum_proto_msgTypes[172]
+	mi := &file_unum_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12576,7 +12656,7 @@ func (x *Reservation) String() string {
 func (*Reservation) ProtoMessage() {}
 
 func (x *Reservation) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[172]
+	mi := &file_unum_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12589,7 +12669,7 @@ func (x *Reservation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reservation.ProtoReflect.Descriptor instead.
 func (*Reservation) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{172}
+	return file_unum_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *Reservation) GetName() string {
@@ -12642,7 +12722,7 @@ type SiteRequest struct {
 
 func (x *SiteRequest) Reset() {
 	*x = SiteRequest{}
-	mi := &file_unum_proto_msgTypes[173]
+	mi := &file_unum_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12654,7 +12734,7 @@ func (x *SiteRequest) String() string {
 func (*SiteRequest) ProtoMessage() {}
 
 func (x *SiteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[173]
+	mi := &file_unum_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12667,7 +12747,7 @@ func (x *SiteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SiteRequest.ProtoReflect.Descriptor instead.
 func (*SiteRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{173}
+	return file_unum_proto_rawDescGZIP(), []int{175}
 }
 
 // SiteResponse has each list in order of name. Without partitions, a job may name any, to no effect.
@@ -12683,7 +12763,7 @@ type SiteResponse struct {
 
 func (x *SiteResponse) Reset() {
 	*x = SiteResponse{}
-	mi := &file_unum_proto_msgTypes[174]
+	mi := &file_unum_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12695,7 +12775,7 @@ func (x *SiteResponse) String() string {
 func (*SiteResponse) ProtoMessage() {}
 
 func (x *SiteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[174]
+	mi := &file_unum_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12708,7 +12788,7 @@ func (x *SiteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SiteResponse.ProtoReflect.Descriptor instead.
 func (*SiteResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{174}
+	return file_unum_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *SiteResponse) GetPartitions() []*Partition {
@@ -12754,7 +12834,7 @@ type ChangeSiteRequest struct {
 
 func (x *ChangeSiteRequest) Reset() {
 	*x = ChangeSiteRequest{}
-	mi := &file_unum_proto_msgTypes[175]
+	mi := &file_unum_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12766,7 +12846,7 @@ func (x *ChangeSiteRequest) String() string {
 func (*ChangeSiteRequest) ProtoMessage() {}
 
 func (x *ChangeSiteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[175]
+	mi := &file_unum_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12779,7 +12859,7 @@ func (x *ChangeSiteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeSiteRequest.ProtoReflect.Descriptor instead.
 func (*ChangeSiteRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{175}
+	return file_unum_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *ChangeSiteRequest) GetOp() ChangeSiteRequest_Op {
@@ -12854,7 +12934,7 @@ type ChangeSiteResponse struct {
 
 func (x *ChangeSiteResponse) Reset() {
 	*x = ChangeSiteResponse{}
-	mi := &file_unum_proto_msgTypes[176]
+	mi := &file_unum_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12866,7 +12946,7 @@ func (x *ChangeSiteResponse) String() string {
 func (*ChangeSiteResponse) ProtoMessage() {}
 
 func (x *ChangeSiteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[176]
+	mi := &file_unum_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12879,7 +12959,7 @@ func (x *ChangeSiteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeSiteResponse.ProtoReflect.Descriptor instead.
 func (*ChangeSiteResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{176}
+	return file_unum_proto_rawDescGZIP(), []int{178}
 }
 
 func (x *ChangeSiteResponse) GetRemarks() []string {
@@ -12900,7 +12980,7 @@ type ChangeQueueRequest struct {
 
 func (x *ChangeQueueRequest) Reset() {
 	*x = ChangeQueueRequest{}
-	mi := &file_unum_proto_msgTypes[177]
+	mi := &file_unum_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12912,7 +12992,7 @@ func (x *ChangeQueueRequest) String() string {
 func (*ChangeQueueRequest) ProtoMessage() {}
 
 func (x *ChangeQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[177]
+	mi := &file_unum_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12925,7 +13005,7 @@ func (x *ChangeQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeQueueRequest.ProtoReflect.Descriptor instead.
 func (*ChangeQueueRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{177}
+	return file_unum_proto_rawDescGZIP(), []int{179}
 }
 
 func (x *ChangeQueueRequest) GetOp() ChangeQueueRequest_Op {
@@ -12957,7 +13037,7 @@ type ChangeQueueResponse struct {
 
 func (x *ChangeQueueResponse) Reset() {
 	*x = ChangeQueueResponse{}
-	mi := &file_unum_proto_msgTypes[178]
+	mi := &file_unum_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12969,7 +13049,7 @@ func (x *ChangeQueueResponse) String() string {
 func (*ChangeQueueResponse) ProtoMessage() {}
 
 func (x *ChangeQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[178]
+	mi := &file_unum_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12982,7 +13062,7 @@ func (x *ChangeQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeQueueResponse.ProtoReflect.Descriptor instead.
 func (*ChangeQueueResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{178}
+	return file_unum_proto_rawDescGZIP(), []int{180}
 }
 
 type QueueNodesRequest struct {
@@ -12993,7 +13073,7 @@ type QueueNodesRequest struct {
 
 func (x *QueueNodesRequest) Reset() {
 	*x = QueueNodesRequest{}
-	mi := &file_unum_proto_msgTypes[179]
+	mi := &file_unum_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13005,7 +13085,7 @@ func (x *QueueNodesRequest) String() string {
 func (*QueueNodesRequest) ProtoMessage() {}
 
 func (x *QueueNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[179]
+	mi := &file_unum_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13018,7 +13098,7 @@ func (x *QueueNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueNodesRequest.ProtoReflect.Descriptor instead.
 func (*QueueNodesRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{179}
+	return file_unum_proto_rawDescGZIP(), []int{181}
 }
 
 type QueueNodesResponse struct {
@@ -13030,7 +13110,7 @@ type QueueNodesResponse struct {
 
 func (x *QueueNodesResponse) Reset() {
 	*x = QueueNodesResponse{}
-	mi := &file_unum_proto_msgTypes[180]
+	mi := &file_unum_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13042,7 +13122,7 @@ func (x *QueueNodesResponse) String() string {
 func (*QueueNodesResponse) ProtoMessage() {}
 
 func (x *QueueNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[180]
+	mi := &file_unum_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13055,7 +13135,7 @@ func (x *QueueNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueNodesResponse.ProtoReflect.Descriptor instead.
 func (*QueueNodesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{180}
+	return file_unum_proto_rawDescGZIP(), []int{182}
 }
 
 func (x *QueueNodesResponse) GetNodes() []*QueueNode {
@@ -13080,7 +13160,7 @@ type QueueNode struct {
 
 func (x *QueueNode) Reset() {
 	*x = QueueNode{}
-	mi := &file_unum_proto_msgTypes[181]
+	mi := &file_unum_proto_msgTypes[183]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13092,7 +13172,7 @@ func (x *QueueNode) String() string {
 func (*QueueNode) ProtoMessage() {}
 
 func (x *QueueNode) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[181]
+	mi := &file_unum_proto_msgTypes[183]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13105,7 +13185,7 @@ func (x *QueueNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueNode.ProtoReflect.Descriptor instead.
 func (*QueueNode) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{181}
+	return file_unum_proto_rawDescGZIP(), []int{183}
 }
 
 func (x *QueueNode) GetNode() uint64 {
@@ -13168,7 +13248,7 @@ type UserLimitsRequest struct {
 
 func (x *UserLimitsRequest) Reset() {
 	*x = UserLimitsRequest{}
-	mi := &file_unum_proto_msgTypes[182]
+	mi := &file_unum_proto_msgTypes[184]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13180,7 +13260,7 @@ func (x *UserLimitsRequest) String() string {
 func (*UserLimitsRequest) ProtoMessage() {}
 
 func (x *UserLimitsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[182]
+	mi := &file_unum_proto_msgTypes[184]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13193,7 +13273,7 @@ func (x *UserLimitsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserLimitsRequest.ProtoReflect.Descriptor instead.
 func (*UserLimitsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{182}
+	return file_unum_proto_rawDescGZIP(), []int{184}
 }
 
 func (x *UserLimitsRequest) GetUid() uint32 {
@@ -13220,7 +13300,7 @@ type UserLimitsResponse struct {
 
 func (x *UserLimitsResponse) Reset() {
 	*x = UserLimitsResponse{}
-	mi := &file_unum_proto_msgTypes[183]
+	mi := &file_unum_proto_msgTypes[185]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13232,7 +13312,7 @@ func (x *UserLimitsResponse) String() string {
 func (*UserLimitsResponse) ProtoMessage() {}
 
 func (x *UserLimitsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[183]
+	mi := &file_unum_proto_msgTypes[185]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13245,7 +13325,7 @@ func (x *UserLimitsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserLimitsResponse.ProtoReflect.Descriptor instead.
 func (*UserLimitsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{183}
+	return file_unum_proto_rawDescGZIP(), []int{185}
 }
 
 func (x *UserLimitsResponse) GetLimits() []*UserLimit {
@@ -13278,7 +13358,7 @@ type UserLimit struct {
 
 func (x *UserLimit) Reset() {
 	*x = UserLimit{}
-	mi := &file_unum_proto_msgTypes[184]
+	mi := &file_unum_proto_msgTypes[186]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13290,7 +13370,7 @@ func (x *UserLimit) String() string {
 func (*UserLimit) ProtoMessage() {}
 
 func (x *UserLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[184]
+	mi := &file_unum_proto_msgTypes[186]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13303,7 +13383,7 @@ func (x *UserLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserLimit.ProtoReflect.Descriptor instead.
 func (*UserLimit) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{184}
+	return file_unum_proto_rawDescGZIP(), []int{186}
 }
 
 func (x *UserLimit) GetUid() uint32 {
@@ -13366,7 +13446,7 @@ type Holding struct {
 
 func (x *Holding) Reset() {
 	*x = Holding{}
-	mi := &file_unum_proto_msgTypes[185]
+	mi := &file_unum_proto_msgTypes[187]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13378,7 +13458,7 @@ func (x *Holding) String() string {
 func (*Holding) ProtoMessage() {}
 
 func (x *Holding) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[185]
+	mi := &file_unum_proto_msgTypes[187]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13391,7 +13471,7 @@ func (x *Holding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Holding.ProtoReflect.Descriptor instead.
 func (*Holding) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{185}
+	return file_unum_proto_rawDescGZIP(), []int{187}
 }
 
 func (x *Holding) GetJobs() uint32 {
@@ -13418,7 +13498,7 @@ type AccountsRequest struct {
 
 func (x *AccountsRequest) Reset() {
 	*x = AccountsRequest{}
-	mi := &file_unum_proto_msgTypes[186]
+	mi := &file_unum_proto_msgTypes[188]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13430,7 +13510,7 @@ func (x *AccountsRequest) String() string {
 func (*AccountsRequest) ProtoMessage() {}
 
 func (x *AccountsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[186]
+	mi := &file_unum_proto_msgTypes[188]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13443,7 +13523,7 @@ func (x *AccountsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountsRequest.ProtoReflect.Descriptor instead.
 func (*AccountsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{186}
+	return file_unum_proto_rawDescGZIP(), []int{188}
 }
 
 func (x *AccountsRequest) GetSince() *timestamppb.Timestamp {
@@ -13469,7 +13549,7 @@ type AccountsResponse struct {
 
 func (x *AccountsResponse) Reset() {
 	*x = AccountsResponse{}
-	mi := &file_unum_proto_msgTypes[187]
+	mi := &file_unum_proto_msgTypes[189]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13481,7 +13561,7 @@ func (x *AccountsResponse) String() string {
 func (*AccountsResponse) ProtoMessage() {}
 
 func (x *AccountsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[187]
+	mi := &file_unum_proto_msgTypes[189]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13494,7 +13574,7 @@ func (x *AccountsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountsResponse.ProtoReflect.Descriptor instead.
 func (*AccountsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{187}
+	return file_unum_proto_rawDescGZIP(), []int{189}
 }
 
 func (x *AccountsResponse) GetAccounts() []*Account {
@@ -13521,7 +13601,7 @@ type Account struct {
 
 func (x *Account) Reset() {
 	*x = Account{}
-	mi := &file_unum_proto_msgTypes[188]
+	mi := &file_unum_proto_msgTypes[190]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13533,7 +13613,7 @@ func (x *Account) String() string {
 func (*Account) ProtoMessage() {}
 
 func (x *Account) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[188]
+	mi := &file_unum_proto_msgTypes[190]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13546,7 +13626,7 @@ func (x *Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Account.ProtoReflect.Descriptor instead.
 func (*Account) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{188}
+	return file_unum_proto_rawDescGZIP(), []int{190}
 }
 
 func (x *Account) GetHour() *timestamppb.Timestamp {
@@ -13622,7 +13702,7 @@ type Share struct {
 
 func (x *Share) Reset() {
 	*x = Share{}
-	mi := &file_unum_proto_msgTypes[189]
+	mi := &file_unum_proto_msgTypes[191]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13634,7 +13714,7 @@ func (x *Share) String() string {
 func (*Share) ProtoMessage() {}
 
 func (x *Share) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[189]
+	mi := &file_unum_proto_msgTypes[191]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13647,7 +13727,7 @@ func (x *Share) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Share.ProtoReflect.Descriptor instead.
 func (*Share) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{189}
+	return file_unum_proto_rawDescGZIP(), []int{191}
 }
 
 func (x *Share) GetName() string {
@@ -13770,7 +13850,7 @@ type ShareServer struct {
 
 func (x *ShareServer) Reset() {
 	*x = ShareServer{}
-	mi := &file_unum_proto_msgTypes[190]
+	mi := &file_unum_proto_msgTypes[192]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13782,7 +13862,7 @@ func (x *ShareServer) String() string {
 func (*ShareServer) ProtoMessage() {}
 
 func (x *ShareServer) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[190]
+	mi := &file_unum_proto_msgTypes[192]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13795,7 +13875,7 @@ func (x *ShareServer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareServer.ProtoReflect.Descriptor instead.
 func (*ShareServer) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{190}
+	return file_unum_proto_rawDescGZIP(), []int{192}
 }
 
 func (x *ShareServer) GetNode() uint64 {
@@ -13849,7 +13929,7 @@ type AddShareRequest struct {
 
 func (x *AddShareRequest) Reset() {
 	*x = AddShareRequest{}
-	mi := &file_unum_proto_msgTypes[191]
+	mi := &file_unum_proto_msgTypes[193]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13861,7 +13941,7 @@ func (x *AddShareRequest) String() string {
 func (*AddShareRequest) ProtoMessage() {}
 
 func (x *AddShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[191]
+	mi := &file_unum_proto_msgTypes[193]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13874,7 +13954,7 @@ func (x *AddShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddShareRequest.ProtoReflect.Descriptor instead.
 func (*AddShareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{191}
+	return file_unum_proto_rawDescGZIP(), []int{193}
 }
 
 func (x *AddShareRequest) GetShare() *Share {
@@ -13893,7 +13973,7 @@ type AddShareResponse struct {
 
 func (x *AddShareResponse) Reset() {
 	*x = AddShareResponse{}
-	mi := &file_unum_proto_msgTypes[192]
+	mi := &file_unum_proto_msgTypes[194]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13905,7 +13985,7 @@ func (x *AddShareResponse) String() string {
 func (*AddShareResponse) ProtoMessage() {}
 
 func (x *AddShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[192]
+	mi := &file_unum_proto_msgTypes[194]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13918,7 +13998,7 @@ func (x *AddShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddShareResponse.ProtoReflect.Descriptor instead.
 func (*AddShareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{192}
+	return file_unum_proto_rawDescGZIP(), []int{194}
 }
 
 func (x *AddShareResponse) GetShare() *Share {
@@ -13938,7 +14018,7 @@ type SetShareRequest struct {
 
 func (x *SetShareRequest) Reset() {
 	*x = SetShareRequest{}
-	mi := &file_unum_proto_msgTypes[193]
+	mi := &file_unum_proto_msgTypes[195]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13950,7 +14030,7 @@ func (x *SetShareRequest) String() string {
 func (*SetShareRequest) ProtoMessage() {}
 
 func (x *SetShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[193]
+	mi := &file_unum_proto_msgTypes[195]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13963,7 +14043,7 @@ func (x *SetShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetShareRequest.ProtoReflect.Descriptor instead.
 func (*SetShareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{193}
+	return file_unum_proto_rawDescGZIP(), []int{195}
 }
 
 func (x *SetShareRequest) GetShare() *Share {
@@ -13989,7 +14069,7 @@ type SetShareResponse struct {
 
 func (x *SetShareResponse) Reset() {
 	*x = SetShareResponse{}
-	mi := &file_unum_proto_msgTypes[194]
+	mi := &file_unum_proto_msgTypes[196]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14001,7 +14081,7 @@ func (x *SetShareResponse) String() string {
 func (*SetShareResponse) ProtoMessage() {}
 
 func (x *SetShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[194]
+	mi := &file_unum_proto_msgTypes[196]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14014,7 +14094,7 @@ func (x *SetShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetShareResponse.ProtoReflect.Descriptor instead.
 func (*SetShareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{194}
+	return file_unum_proto_rawDescGZIP(), []int{196}
 }
 
 func (x *SetShareResponse) GetShare() *Share {
@@ -14032,7 +14112,7 @@ type ListSharesRequest struct {
 
 func (x *ListSharesRequest) Reset() {
 	*x = ListSharesRequest{}
-	mi := &file_unum_proto_msgTypes[195]
+	mi := &file_unum_proto_msgTypes[197]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14044,7 +14124,7 @@ func (x *ListSharesRequest) String() string {
 func (*ListSharesRequest) ProtoMessage() {}
 
 func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[195]
+	mi := &file_unum_proto_msgTypes[197]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14057,7 +14137,7 @@ func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesRequest.ProtoReflect.Descriptor instead.
 func (*ListSharesRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{195}
+	return file_unum_proto_rawDescGZIP(), []int{197}
 }
 
 type ListSharesResponse struct {
@@ -14069,7 +14149,7 @@ type ListSharesResponse struct {
 
 func (x *ListSharesResponse) Reset() {
 	*x = ListSharesResponse{}
-	mi := &file_unum_proto_msgTypes[196]
+	mi := &file_unum_proto_msgTypes[198]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14081,7 +14161,7 @@ func (x *ListSharesResponse) String() string {
 func (*ListSharesResponse) ProtoMessage() {}
 
 func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[196]
+	mi := &file_unum_proto_msgTypes[198]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14094,7 +14174,7 @@ func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesResponse.ProtoReflect.Descriptor instead.
 func (*ListSharesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{196}
+	return file_unum_proto_rawDescGZIP(), []int{198}
 }
 
 func (x *ListSharesResponse) GetShares() []*Share {
@@ -14113,7 +14193,7 @@ type RemoveShareRequest struct {
 
 func (x *RemoveShareRequest) Reset() {
 	*x = RemoveShareRequest{}
-	mi := &file_unum_proto_msgTypes[197]
+	mi := &file_unum_proto_msgTypes[199]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14125,7 +14205,7 @@ func (x *RemoveShareRequest) String() string {
 func (*RemoveShareRequest) ProtoMessage() {}
 
 func (x *RemoveShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[197]
+	mi := &file_unum_proto_msgTypes[199]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14138,7 +14218,7 @@ func (x *RemoveShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShareRequest.ProtoReflect.Descriptor instead.
 func (*RemoveShareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{197}
+	return file_unum_proto_rawDescGZIP(), []int{199}
 }
 
 func (x *RemoveShareRequest) GetName() string {
@@ -14156,7 +14236,7 @@ type RemoveShareResponse struct {
 
 func (x *RemoveShareResponse) Reset() {
 	*x = RemoveShareResponse{}
-	mi := &file_unum_proto_msgTypes[198]
+	mi := &file_unum_proto_msgTypes[200]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14168,7 +14248,7 @@ func (x *RemoveShareResponse) String() string {
 func (*RemoveShareResponse) ProtoMessage() {}
 
 func (x *RemoveShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[198]
+	mi := &file_unum_proto_msgTypes[200]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14181,7 +14261,7 @@ func (x *RemoveShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShareResponse.ProtoReflect.Descriptor instead.
 func (*RemoveShareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{198}
+	return file_unum_proto_rawDescGZIP(), []int{200}
 }
 
 // AccessKey lets S3 and WebDAV clients act as a user.
@@ -14203,7 +14283,7 @@ type AccessKey struct {
 
 func (x *AccessKey) Reset() {
 	*x = AccessKey{}
-	mi := &file_unum_proto_msgTypes[199]
+	mi := &file_unum_proto_msgTypes[201]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14215,7 +14295,7 @@ func (x *AccessKey) String() string {
 func (*AccessKey) ProtoMessage() {}
 
 func (x *AccessKey) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[199]
+	mi := &file_unum_proto_msgTypes[201]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14228,7 +14308,7 @@ func (x *AccessKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessKey.ProtoReflect.Descriptor instead.
 func (*AccessKey) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{199}
+	return file_unum_proto_rawDescGZIP(), []int{201}
 }
 
 func (x *AccessKey) GetId() string {
@@ -14314,7 +14394,7 @@ type CreateAccessKeyRequest struct {
 
 func (x *CreateAccessKeyRequest) Reset() {
 	*x = CreateAccessKeyRequest{}
-	mi := &file_unum_proto_msgTypes[200]
+	mi := &file_unum_proto_msgTypes[202]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14326,7 +14406,7 @@ func (x *CreateAccessKeyRequest) String() string {
 func (*CreateAccessKeyRequest) ProtoMessage() {}
 
 func (x *CreateAccessKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[200]
+	mi := &file_unum_proto_msgTypes[202]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14339,7 +14419,7 @@ func (x *CreateAccessKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAccessKeyRequest.ProtoReflect.Descriptor instead.
 func (*CreateAccessKeyRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{200}
+	return file_unum_proto_rawDescGZIP(), []int{202}
 }
 
 func (x *CreateAccessKeyRequest) GetUser() string {
@@ -14380,7 +14460,7 @@ type CreateAccessKeyResponse struct {
 
 func (x *CreateAccessKeyResponse) Reset() {
 	*x = CreateAccessKeyResponse{}
-	mi := &file_unum_proto_msgTypes[201]
+	mi := &file_unum_proto_msgTypes[203]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14392,7 +14472,7 @@ func (x *CreateAccessKeyResponse) String() string {
 func (*CreateAccessKeyResponse) ProtoMessage() {}
 
 func (x *CreateAccessKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[201]
+	mi := &file_unum_proto_msgTypes[203]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14405,7 +14485,7 @@ func (x *CreateAccessKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAccessKeyResponse.ProtoReflect.Descriptor instead.
 func (*CreateAccessKeyResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{201}
+	return file_unum_proto_rawDescGZIP(), []int{203}
 }
 
 func (x *CreateAccessKeyResponse) GetKey() *AccessKey {
@@ -14430,7 +14510,7 @@ type ListAccessKeysRequest struct {
 
 func (x *ListAccessKeysRequest) Reset() {
 	*x = ListAccessKeysRequest{}
-	mi := &file_unum_proto_msgTypes[202]
+	mi := &file_unum_proto_msgTypes[204]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14442,7 +14522,7 @@ func (x *ListAccessKeysRequest) String() string {
 func (*ListAccessKeysRequest) ProtoMessage() {}
 
 func (x *ListAccessKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[202]
+	mi := &file_unum_proto_msgTypes[204]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14455,7 +14535,7 @@ func (x *ListAccessKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAccessKeysRequest.ProtoReflect.Descriptor instead.
 func (*ListAccessKeysRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{202}
+	return file_unum_proto_rawDescGZIP(), []int{204}
 }
 
 type ListAccessKeysResponse struct {
@@ -14467,7 +14547,7 @@ type ListAccessKeysResponse struct {
 
 func (x *ListAccessKeysResponse) Reset() {
 	*x = ListAccessKeysResponse{}
-	mi := &file_unum_proto_msgTypes[203]
+	mi := &file_unum_proto_msgTypes[205]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14479,7 +14559,7 @@ func (x *ListAccessKeysResponse) String() string {
 func (*ListAccessKeysResponse) ProtoMessage() {}
 
 func (x *ListAccessKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[203]
+	mi := &file_unum_proto_msgTypes[205]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14492,7 +14572,7 @@ func (x *ListAccessKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAccessKeysResponse.ProtoReflect.Descriptor instead.
 func (*ListAccessKeysResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{203}
+	return file_unum_proto_rawDescGZIP(), []int{205}
 }
 
 func (x *ListAccessKeysResponse) GetKeys() []*AccessKey {
@@ -14511,7 +14591,7 @@ type RevokeAccessKeyRequest struct {
 
 func (x *RevokeAccessKeyRequest) Reset() {
 	*x = RevokeAccessKeyRequest{}
-	mi := &file_unum_proto_msgTypes[204]
+	mi := &file_unum_proto_msgTypes[206]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14523,7 +14603,7 @@ func (x *RevokeAccessKeyRequest) String() string {
 func (*RevokeAccessKeyRequest) ProtoMessage() {}
 
 func (x *RevokeAccessKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[204]
+	mi := &file_unum_proto_msgTypes[206]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14536,7 +14616,7 @@ func (x *RevokeAccessKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeAccessKeyRequest.ProtoReflect.Descriptor instead.
 func (*RevokeAccessKeyRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{204}
+	return file_unum_proto_rawDescGZIP(), []int{206}
 }
 
 func (x *RevokeAccessKeyRequest) GetId() string {
@@ -14554,7 +14634,7 @@ type RevokeAccessKeyResponse struct {
 
 func (x *RevokeAccessKeyResponse) Reset() {
 	*x = RevokeAccessKeyResponse{}
-	mi := &file_unum_proto_msgTypes[205]
+	mi := &file_unum_proto_msgTypes[207]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14566,7 +14646,7 @@ func (x *RevokeAccessKeyResponse) String() string {
 func (*RevokeAccessKeyResponse) ProtoMessage() {}
 
 func (x *RevokeAccessKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[205]
+	mi := &file_unum_proto_msgTypes[207]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14579,7 +14659,7 @@ func (x *RevokeAccessKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeAccessKeyResponse.ProtoReflect.Descriptor instead.
 func (*RevokeAccessKeyResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{205}
+	return file_unum_proto_rawDescGZIP(), []int{207}
 }
 
 type ShareCertificateRequest struct {
@@ -14590,7 +14670,7 @@ type ShareCertificateRequest struct {
 
 func (x *ShareCertificateRequest) Reset() {
 	*x = ShareCertificateRequest{}
-	mi := &file_unum_proto_msgTypes[206]
+	mi := &file_unum_proto_msgTypes[208]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14602,7 +14682,7 @@ func (x *ShareCertificateRequest) String() string {
 func (*ShareCertificateRequest) ProtoMessage() {}
 
 func (x *ShareCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[206]
+	mi := &file_unum_proto_msgTypes[208]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14615,7 +14695,7 @@ func (x *ShareCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareCertificateRequest.ProtoReflect.Descriptor instead.
 func (*ShareCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{206}
+	return file_unum_proto_rawDescGZIP(), []int{208}
 }
 
 type ShareCertificateResponse struct {
@@ -14627,7 +14707,7 @@ type ShareCertificateResponse struct {
 
 func (x *ShareCertificateResponse) Reset() {
 	*x = ShareCertificateResponse{}
-	mi := &file_unum_proto_msgTypes[207]
+	mi := &file_unum_proto_msgTypes[209]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14639,7 +14719,7 @@ func (x *ShareCertificateResponse) String() string {
 func (*ShareCertificateResponse) ProtoMessage() {}
 
 func (x *ShareCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[207]
+	mi := &file_unum_proto_msgTypes[209]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14652,7 +14732,7 @@ func (x *ShareCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareCertificateResponse.ProtoReflect.Descriptor instead.
 func (*ShareCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{207}
+	return file_unum_proto_rawDescGZIP(), []int{209}
 }
 
 func (x *ShareCertificateResponse) GetPem() string {
@@ -14670,7 +14750,7 @@ type ConsoleLoginRequest struct {
 
 func (x *ConsoleLoginRequest) Reset() {
 	*x = ConsoleLoginRequest{}
-	mi := &file_unum_proto_msgTypes[208]
+	mi := &file_unum_proto_msgTypes[210]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14682,7 +14762,7 @@ func (x *ConsoleLoginRequest) String() string {
 func (*ConsoleLoginRequest) ProtoMessage() {}
 
 func (x *ConsoleLoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[208]
+	mi := &file_unum_proto_msgTypes[210]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14695,7 +14775,7 @@ func (x *ConsoleLoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsoleLoginRequest.ProtoReflect.Descriptor instead.
 func (*ConsoleLoginRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{208}
+	return file_unum_proto_rawDescGZIP(), []int{210}
 }
 
 type ConsoleLoginResponse struct {
@@ -14708,7 +14788,7 @@ type ConsoleLoginResponse struct {
 
 func (x *ConsoleLoginResponse) Reset() {
 	*x = ConsoleLoginResponse{}
-	mi := &file_unum_proto_msgTypes[209]
+	mi := &file_unum_proto_msgTypes[211]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14720,7 +14800,7 @@ func (x *ConsoleLoginResponse) String() string {
 func (*ConsoleLoginResponse) ProtoMessage() {}
 
 func (x *ConsoleLoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[209]
+	mi := &file_unum_proto_msgTypes[211]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14733,7 +14813,7 @@ func (x *ConsoleLoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsoleLoginResponse.ProtoReflect.Descriptor instead.
 func (*ConsoleLoginResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{209}
+	return file_unum_proto_rawDescGZIP(), []int{211}
 }
 
 func (x *ConsoleLoginResponse) GetUrl() string {
@@ -14758,7 +14838,7 @@ type OfflineRequest struct {
 
 func (x *OfflineRequest) Reset() {
 	*x = OfflineRequest{}
-	mi := &file_unum_proto_msgTypes[210]
+	mi := &file_unum_proto_msgTypes[212]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14770,7 +14850,7 @@ func (x *OfflineRequest) String() string {
 func (*OfflineRequest) ProtoMessage() {}
 
 func (x *OfflineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[210]
+	mi := &file_unum_proto_msgTypes[212]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14783,7 +14863,7 @@ func (x *OfflineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineRequest.ProtoReflect.Descriptor instead.
 func (*OfflineRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{210}
+	return file_unum_proto_rawDescGZIP(), []int{212}
 }
 
 type OfflineResponse struct {
@@ -14794,7 +14874,7 @@ type OfflineResponse struct {
 
 func (x *OfflineResponse) Reset() {
 	*x = OfflineResponse{}
-	mi := &file_unum_proto_msgTypes[211]
+	mi := &file_unum_proto_msgTypes[213]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14806,7 +14886,7 @@ func (x *OfflineResponse) String() string {
 func (*OfflineResponse) ProtoMessage() {}
 
 func (x *OfflineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[211]
+	mi := &file_unum_proto_msgTypes[213]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14819,7 +14899,7 @@ func (x *OfflineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineResponse.ProtoReflect.Descriptor instead.
 func (*OfflineResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{211}
+	return file_unum_proto_rawDescGZIP(), []int{213}
 }
 
 type OfflineData struct {
@@ -14831,7 +14911,7 @@ type OfflineData struct {
 
 func (x *OfflineData) Reset() {
 	*x = OfflineData{}
-	mi := &file_unum_proto_msgTypes[212]
+	mi := &file_unum_proto_msgTypes[214]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14843,7 +14923,7 @@ func (x *OfflineData) String() string {
 func (*OfflineData) ProtoMessage() {}
 
 func (x *OfflineData) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[212]
+	mi := &file_unum_proto_msgTypes[214]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14856,7 +14936,7 @@ func (x *OfflineData) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineData.ProtoReflect.Descriptor instead.
 func (*OfflineData) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{212}
+	return file_unum_proto_rawDescGZIP(), []int{214}
 }
 
 func (x *OfflineData) GetData() []byte {
@@ -14877,7 +14957,7 @@ type OfflineVolumesResponse struct {
 
 func (x *OfflineVolumesResponse) Reset() {
 	*x = OfflineVolumesResponse{}
-	mi := &file_unum_proto_msgTypes[213]
+	mi := &file_unum_proto_msgTypes[215]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14889,7 +14969,7 @@ func (x *OfflineVolumesResponse) String() string {
 func (*OfflineVolumesResponse) ProtoMessage() {}
 
 func (x *OfflineVolumesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[213]
+	mi := &file_unum_proto_msgTypes[215]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14902,7 +14982,7 @@ func (x *OfflineVolumesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineVolumesResponse.ProtoReflect.Descriptor instead.
 func (*OfflineVolumesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{213}
+	return file_unum_proto_rawDescGZIP(), []int{215}
 }
 
 func (x *OfflineVolumesResponse) GetMount() []byte {
@@ -14943,7 +15023,7 @@ type OfflineVolume struct {
 
 func (x *OfflineVolume) Reset() {
 	*x = OfflineVolume{}
-	mi := &file_unum_proto_msgTypes[214]
+	mi := &file_unum_proto_msgTypes[216]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14955,7 +15035,7 @@ func (x *OfflineVolume) String() string {
 func (*OfflineVolume) ProtoMessage() {}
 
 func (x *OfflineVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[214]
+	mi := &file_unum_proto_msgTypes[216]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14968,7 +15048,7 @@ func (x *OfflineVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineVolume.ProtoReflect.Descriptor instead.
 func (*OfflineVolume) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{214}
+	return file_unum_proto_rawDescGZIP(), []int{216}
 }
 
 func (x *OfflineVolume) GetId() uint32 {
@@ -15047,7 +15127,7 @@ type OfflineChange struct {
 
 func (x *OfflineChange) Reset() {
 	*x = OfflineChange{}
-	mi := &file_unum_proto_msgTypes[215]
+	mi := &file_unum_proto_msgTypes[217]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15059,7 +15139,7 @@ func (x *OfflineChange) String() string {
 func (*OfflineChange) ProtoMessage() {}
 
 func (x *OfflineChange) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[215]
+	mi := &file_unum_proto_msgTypes[217]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15072,7 +15152,7 @@ func (x *OfflineChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineChange.ProtoReflect.Descriptor instead.
 func (*OfflineChange) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{215}
+	return file_unum_proto_rawDescGZIP(), []int{217}
 }
 
 func (x *OfflineChange) GetAction() string {
@@ -15119,7 +15199,7 @@ type DiscardRequest struct {
 
 func (x *DiscardRequest) Reset() {
 	*x = DiscardRequest{}
-	mi := &file_unum_proto_msgTypes[216]
+	mi := &file_unum_proto_msgTypes[218]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15131,7 +15211,7 @@ func (x *DiscardRequest) String() string {
 func (*DiscardRequest) ProtoMessage() {}
 
 func (x *DiscardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[216]
+	mi := &file_unum_proto_msgTypes[218]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15144,7 +15224,7 @@ func (x *DiscardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiscardRequest.ProtoReflect.Descriptor instead.
 func (*DiscardRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{216}
+	return file_unum_proto_rawDescGZIP(), []int{218}
 }
 
 func (x *DiscardRequest) GetVolume() uint32 {
@@ -15164,7 +15244,7 @@ type KeepRequest struct {
 
 func (x *KeepRequest) Reset() {
 	*x = KeepRequest{}
-	mi := &file_unum_proto_msgTypes[217]
+	mi := &file_unum_proto_msgTypes[219]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15176,7 +15256,7 @@ func (x *KeepRequest) String() string {
 func (*KeepRequest) ProtoMessage() {}
 
 func (x *KeepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[217]
+	mi := &file_unum_proto_msgTypes[219]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15189,7 +15269,7 @@ func (x *KeepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepRequest.ProtoReflect.Descriptor instead.
 func (*KeepRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{217}
+	return file_unum_proto_rawDescGZIP(), []int{219}
 }
 
 func (x *KeepRequest) GetPath() []byte {
@@ -15218,7 +15298,7 @@ type KeepOpenedResponse struct {
 
 func (x *KeepOpenedResponse) Reset() {
 	*x = KeepOpenedResponse{}
-	mi := &file_unum_proto_msgTypes[218]
+	mi := &file_unum_proto_msgTypes[220]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15230,7 +15310,7 @@ func (x *KeepOpenedResponse) String() string {
 func (*KeepOpenedResponse) ProtoMessage() {}
 
 func (x *KeepOpenedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[218]
+	mi := &file_unum_proto_msgTypes[220]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15243,7 +15323,7 @@ func (x *KeepOpenedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepOpenedResponse.ProtoReflect.Descriptor instead.
 func (*KeepOpenedResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{218}
+	return file_unum_proto_rawDescGZIP(), []int{220}
 }
 
 func (x *KeepOpenedResponse) GetPath() []byte {
@@ -15276,7 +15356,7 @@ type UnkeepRequest struct {
 
 func (x *UnkeepRequest) Reset() {
 	*x = UnkeepRequest{}
-	mi := &file_unum_proto_msgTypes[219]
+	mi := &file_unum_proto_msgTypes[221]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15288,7 +15368,7 @@ func (x *UnkeepRequest) String() string {
 func (*UnkeepRequest) ProtoMessage() {}
 
 func (x *UnkeepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[219]
+	mi := &file_unum_proto_msgTypes[221]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15301,7 +15381,7 @@ func (x *UnkeepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnkeepRequest.ProtoReflect.Descriptor instead.
 func (*UnkeepRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{219}
+	return file_unum_proto_rawDescGZIP(), []int{221}
 }
 
 func (x *UnkeepRequest) GetPath() []byte {
@@ -15320,7 +15400,7 @@ type UnkeepResponse struct {
 
 func (x *UnkeepResponse) Reset() {
 	*x = UnkeepResponse{}
-	mi := &file_unum_proto_msgTypes[220]
+	mi := &file_unum_proto_msgTypes[222]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15332,7 +15412,7 @@ func (x *UnkeepResponse) String() string {
 func (*UnkeepResponse) ProtoMessage() {}
 
 func (x *UnkeepResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[220]
+	mi := &file_unum_proto_msgTypes[222]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15345,7 +15425,7 @@ func (x *UnkeepResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnkeepResponse.ProtoReflect.Descriptor instead.
 func (*UnkeepResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{220}
+	return file_unum_proto_rawDescGZIP(), []int{222}
 }
 
 func (x *UnkeepResponse) GetRemoved() int64 {
@@ -15364,7 +15444,7 @@ type HoardRequest struct {
 
 func (x *HoardRequest) Reset() {
 	*x = HoardRequest{}
-	mi := &file_unum_proto_msgTypes[221]
+	mi := &file_unum_proto_msgTypes[223]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15376,7 +15456,7 @@ func (x *HoardRequest) String() string {
 func (*HoardRequest) ProtoMessage() {}
 
 func (x *HoardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[221]
+	mi := &file_unum_proto_msgTypes[223]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15389,7 +15469,7 @@ func (x *HoardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoardRequest.ProtoReflect.Descriptor instead.
 func (*HoardRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{221}
+	return file_unum_proto_rawDescGZIP(), []int{223}
 }
 
 func (x *HoardRequest) GetFetch() bool {
@@ -15415,7 +15495,7 @@ type KeptPath struct {
 
 func (x *KeptPath) Reset() {
 	*x = KeptPath{}
-	mi := &file_unum_proto_msgTypes[222]
+	mi := &file_unum_proto_msgTypes[224]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15427,7 +15507,7 @@ func (x *KeptPath) String() string {
 func (*KeptPath) ProtoMessage() {}
 
 func (x *KeptPath) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[222]
+	mi := &file_unum_proto_msgTypes[224]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15440,7 +15520,7 @@ func (x *KeptPath) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptPath.ProtoReflect.Descriptor instead.
 func (*KeptPath) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{222}
+	return file_unum_proto_rawDescGZIP(), []int{224}
 }
 
 func (x *KeptPath) GetPath() []byte {
@@ -15509,7 +15589,7 @@ type MissingPath struct {
 
 func (x *MissingPath) Reset() {
 	*x = MissingPath{}
-	mi := &file_unum_proto_msgTypes[223]
+	mi := &file_unum_proto_msgTypes[225]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15521,7 +15601,7 @@ func (x *MissingPath) String() string {
 func (*MissingPath) ProtoMessage() {}
 
 func (x *MissingPath) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[223]
+	mi := &file_unum_proto_msgTypes[225]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15534,7 +15614,7 @@ func (x *MissingPath) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingPath.ProtoReflect.Descriptor instead.
 func (*MissingPath) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{223}
+	return file_unum_proto_rawDescGZIP(), []int{225}
 }
 
 func (x *MissingPath) GetPath() []byte {
@@ -15561,7 +15641,7 @@ type ConflictRequest struct {
 
 func (x *ConflictRequest) Reset() {
 	*x = ConflictRequest{}
-	mi := &file_unum_proto_msgTypes[224]
+	mi := &file_unum_proto_msgTypes[226]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15573,7 +15653,7 @@ func (x *ConflictRequest) String() string {
 func (*ConflictRequest) ProtoMessage() {}
 
 func (x *ConflictRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[224]
+	mi := &file_unum_proto_msgTypes[226]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15586,7 +15666,7 @@ func (x *ConflictRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConflictRequest.ProtoReflect.Descriptor instead.
 func (*ConflictRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{224}
+	return file_unum_proto_rawDescGZIP(), []int{226}
 }
 
 func (x *ConflictRequest) GetVolume() uint32 {
@@ -15620,7 +15700,7 @@ type Conflict struct {
 
 func (x *Conflict) Reset() {
 	*x = Conflict{}
-	mi := &file_unum_proto_msgTypes[225]
+	mi := &file_unum_proto_msgTypes[227]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15632,7 +15712,7 @@ func (x *Conflict) String() string {
 func (*Conflict) ProtoMessage() {}
 
 func (x *Conflict) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[225]
+	mi := &file_unum_proto_msgTypes[227]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15645,7 +15725,7 @@ func (x *Conflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Conflict.ProtoReflect.Descriptor instead.
 func (*Conflict) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{225}
+	return file_unum_proto_rawDescGZIP(), []int{227}
 }
 
 func (x *Conflict) GetVolume() uint32 {
@@ -15723,7 +15803,7 @@ type UserQuotas_Exception struct {
 
 func (x *UserQuotas_Exception) Reset() {
 	*x = UserQuotas_Exception{}
-	mi := &file_unum_proto_msgTypes[231]
+	mi := &file_unum_proto_msgTypes[233]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15735,7 +15815,7 @@ func (x *UserQuotas_Exception) String() string {
 func (*UserQuotas_Exception) ProtoMessage() {}
 
 func (x *UserQuotas_Exception) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[231]
+	mi := &file_unum_proto_msgTypes[233]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15748,7 +15828,7 @@ func (x *UserQuotas_Exception) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserQuotas_Exception.ProtoReflect.Descriptor instead.
 func (*UserQuotas_Exception) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{147, 0}
+	return file_unum_proto_rawDescGZIP(), []int{149, 0}
 }
 
 func (x *UserQuotas_Exception) GetUid() uint32 {
@@ -15783,7 +15863,7 @@ type UpdateJobRequest_Dependencies struct {
 
 func (x *UpdateJobRequest_Dependencies) Reset() {
 	*x = UpdateJobRequest_Dependencies{}
-	mi := &file_unum_proto_msgTypes[239]
+	mi := &file_unum_proto_msgTypes[241]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15795,7 +15875,7 @@ func (x *UpdateJobRequest_Dependencies) String() string {
 func (*UpdateJobRequest_Dependencies) ProtoMessage() {}
 
 func (x *UpdateJobRequest_Dependencies) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[239]
+	mi := &file_unum_proto_msgTypes[241]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15808,7 +15888,7 @@ func (x *UpdateJobRequest_Dependencies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobRequest_Dependencies.ProtoReflect.Descriptor instead.
 func (*UpdateJobRequest_Dependencies) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{168, 1}
+	return file_unum_proto_rawDescGZIP(), []int{170, 1}
 }
 
 func (x *UpdateJobRequest_Dependencies) GetAfter() []*Dependency {
@@ -15892,7 +15972,10 @@ const file_unum_proto_rawDesc = "" +
 	"\bwarnings\x18\x05 \x03(\tR\bwarnings\">\n" +
 	"\x0eRemoveResponse\x12\x18\n" +
 	"\awarning\x18\x01 \x01(\tR\awarning\x12\x12\n" +
-	"\x04loss\x18\x02 \x01(\tR\x04loss\"!\n" +
+	"\x04loss\x18\x02 \x01(\tR\x04loss\"\"\n" +
+	"\fFenceRequest\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\x04R\x04node\"\x0f\n" +
+	"\rFenceResponse\"!\n" +
 	"\vMeetRequest\x12\x12\n" +
 	"\x04addr\x18\x01 \x01(\tR\x04addr\">\n" +
 	"\fMeetResponse\x12\x12\n" +
@@ -17174,7 +17257,7 @@ const file_unum_proto_rawDesc = "" +
 	"\x05STORE\x10\x01\x12\n" +
 	"\n" +
 	"\x06CLIENT\x10\x02\x12\v\n" +
-	"\aWITNESS\x10\x032\xc5\t\n" +
+	"\aWITNESS\x10\x032\xfd\t\n" +
 	"\x04Node\x129\n" +
 	"\x06Status\x12\x16.unum.v1.StatusRequest\x1a\x17.unum.v1.StatusResponse\x12<\n" +
 	"\aHealthy\x12\x17.unum.v1.HealthyRequest\x1a\x18.unum.v1.HealthyResponse\x126\n" +
@@ -17184,7 +17267,8 @@ const file_unum_proto_rawDesc = "" +
 	"\aVersion\x12\x17.unum.v1.VersionRequest\x1a\x18.unum.v1.VersionResponse\x129\n" +
 	"\x06Config\x12\x16.unum.v1.ConfigRequest\x1a\x17.unum.v1.ConfigResponse\x128\n" +
 	"\x05Leave\x12\x15.unum.v1.LeaveRequest\x1a\x16.unum.v1.LeaveResponse0\x01\x129\n" +
-	"\x06Remove\x12\x16.unum.v1.RemoveRequest\x1a\x17.unum.v1.RemoveResponse\x12<\n" +
+	"\x06Remove\x12\x16.unum.v1.RemoveRequest\x1a\x17.unum.v1.RemoveResponse\x126\n" +
+	"\x05Fence\x12\x15.unum.v1.FenceRequest\x1a\x16.unum.v1.FenceResponse\x12<\n" +
 	"\aRecover\x12\x17.unum.v1.RecoverRequest\x1a\x18.unum.v1.RecoverResponse\x123\n" +
 	"\x04Meet\x12\x14.unum.v1.MeetRequest\x1a\x15.unum.v1.MeetResponse\x12?\n" +
 	"\bHandOver\x12\x18.unum.v1.HandOverRequest\x1a\x19.unum.v1.HandOverResponse\x12J\n" +
@@ -17297,7 +17381,7 @@ func file_unum_proto_rawDescGZIP() []byte {
 }
 
 var file_unum_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
-var file_unum_proto_msgTypes = make([]protoimpl.MessageInfo, 241)
+var file_unum_proto_msgTypes = make([]protoimpl.MessageInfo, 243)
 var file_unum_proto_goTypes = []any{
 	(Role)(0),                             // 0: unum.v1.Role
 	(Job_State)(0),                        // 1: unum.v1.Job.State
@@ -17322,600 +17406,604 @@ var file_unum_proto_goTypes = []any{
 	(*RecoverRequest)(nil),                // 20: unum.v1.RecoverRequest
 	(*RecoverResponse)(nil),               // 21: unum.v1.RecoverResponse
 	(*RemoveResponse)(nil),                // 22: unum.v1.RemoveResponse
-	(*MeetRequest)(nil),                   // 23: unum.v1.MeetRequest
-	(*MeetResponse)(nil),                  // 24: unum.v1.MeetResponse
-	(*HandOverRequest)(nil),               // 25: unum.v1.HandOverRequest
-	(*HandOverResponse)(nil),              // 26: unum.v1.HandOverResponse
-	(*StopClusterRequest)(nil),            // 27: unum.v1.StopClusterRequest
-	(*StopClusterResponse)(nil),           // 28: unum.v1.StopClusterResponse
-	(*LoadsRequest)(nil),                  // 29: unum.v1.LoadsRequest
-	(*LoadsResponse)(nil),                 // 30: unum.v1.LoadsResponse
-	(*ResolveRequest)(nil),                // 31: unum.v1.ResolveRequest
-	(*ResolveResponse)(nil),               // 32: unum.v1.ResolveResponse
-	(*Load)(nil),                          // 33: unum.v1.Load
-	(*DigestRequest)(nil),                 // 34: unum.v1.DigestRequest
-	(*DigestResponse)(nil),                // 35: unum.v1.DigestResponse
-	(*StatusRequest)(nil),                 // 36: unum.v1.StatusRequest
-	(*StatusResponse)(nil),                // 37: unum.v1.StatusResponse
-	(*Condition)(nil),                     // 38: unum.v1.Condition
-	(*Member)(nil),                        // 39: unum.v1.Member
-	(*Self)(nil),                          // 40: unum.v1.Self
-	(*Restore)(nil),                       // 41: unum.v1.Restore
-	(*Group)(nil),                         // 42: unum.v1.Group
-	(*HealthyRequest)(nil),                // 43: unum.v1.HealthyRequest
-	(*HealthyResponse)(nil),               // 44: unum.v1.HealthyResponse
-	(*TokenRequest)(nil),                  // 45: unum.v1.TokenRequest
-	(*TokenResponse)(nil),                 // 46: unum.v1.TokenResponse
-	(*TokensRequest)(nil),                 // 47: unum.v1.TokensRequest
-	(*TokensResponse)(nil),                // 48: unum.v1.TokensResponse
-	(*JoinToken)(nil),                     // 49: unum.v1.JoinToken
-	(*RevokeRequest)(nil),                 // 50: unum.v1.RevokeRequest
-	(*RevokeResponse)(nil),                // 51: unum.v1.RevokeResponse
-	(*VersionRequest)(nil),                // 52: unum.v1.VersionRequest
-	(*VersionResponse)(nil),               // 53: unum.v1.VersionResponse
-	(*ConfigRequest)(nil),                 // 54: unum.v1.ConfigRequest
-	(*ConfigResponse)(nil),                // 55: unum.v1.ConfigResponse
-	(*Setting)(nil),                       // 56: unum.v1.Setting
-	(*Job)(nil),                           // 57: unum.v1.Job
-	(*ListJobsRequest)(nil),               // 58: unum.v1.ListJobsRequest
-	(*ListJobsResponse)(nil),              // 59: unum.v1.ListJobsResponse
-	(*KillRequest)(nil),                   // 60: unum.v1.KillRequest
-	(*KillResponse)(nil),                  // 61: unum.v1.KillResponse
-	(*MigrateRequest)(nil),                // 62: unum.v1.MigrateRequest
-	(*MigrateResponse)(nil),               // 63: unum.v1.MigrateResponse
-	(*CheckpointRequest)(nil),             // 64: unum.v1.CheckpointRequest
-	(*CheckpointResponse)(nil),            // 65: unum.v1.CheckpointResponse
-	(*RestoreRequest)(nil),                // 66: unum.v1.RestoreRequest
-	(*RestoreResponse)(nil),               // 67: unum.v1.RestoreResponse
-	(*ForgetRequest)(nil),                 // 68: unum.v1.ForgetRequest
-	(*ForgetResponse)(nil),                // 69: unum.v1.ForgetResponse
-	(*WaitRequest)(nil),                   // 70: unum.v1.WaitRequest
-	(*WaitResponse)(nil),                  // 71: unum.v1.WaitResponse
-	(*LogsRequest)(nil),                   // 72: unum.v1.LogsRequest
-	(*LogsResponse)(nil),                  // 73: unum.v1.LogsResponse
-	(*WhyRequest)(nil),                    // 74: unum.v1.WhyRequest
-	(*WhyResponse)(nil),                   // 75: unum.v1.WhyResponse
-	(*Key)(nil),                           // 76: unum.v1.Key
-	(*GetRequest)(nil),                    // 77: unum.v1.GetRequest
-	(*GetResponse)(nil),                   // 78: unum.v1.GetResponse
-	(*PutRequest)(nil),                    // 79: unum.v1.PutRequest
-	(*PutResponse)(nil),                   // 80: unum.v1.PutResponse
-	(*DeleteRequest)(nil),                 // 81: unum.v1.DeleteRequest
-	(*DeleteResponse)(nil),                // 82: unum.v1.DeleteResponse
-	(*ListRequest)(nil),                   // 83: unum.v1.ListRequest
-	(*ListResponse)(nil),                  // 84: unum.v1.ListResponse
-	(*WatchRequest)(nil),                  // 85: unum.v1.WatchRequest
-	(*WatchResponse)(nil),                 // 86: unum.v1.WatchResponse
-	(*Event)(nil),                         // 87: unum.v1.Event
-	(*AuditRequest)(nil),                  // 88: unum.v1.AuditRequest
-	(*AuditResponse)(nil),                 // 89: unum.v1.AuditResponse
-	(*AuditEntry)(nil),                    // 90: unum.v1.AuditEntry
-	(*Person)(nil),                        // 91: unum.v1.Person
-	(*PeopleRequest)(nil),                 // 92: unum.v1.PeopleRequest
-	(*PeopleResponse)(nil),                // 93: unum.v1.PeopleResponse
-	(*MapUserRequest)(nil),                // 94: unum.v1.MapUserRequest
-	(*MapUserResponse)(nil),               // 95: unum.v1.MapUserResponse
-	(*User)(nil),                          // 96: unum.v1.User
-	(*ListUsersRequest)(nil),              // 97: unum.v1.ListUsersRequest
-	(*ListUsersResponse)(nil),             // 98: unum.v1.ListUsersResponse
-	(*PutUserRequest)(nil),                // 99: unum.v1.PutUserRequest
-	(*PutUserResponse)(nil),               // 100: unum.v1.PutUserResponse
-	(*DropUserRequest)(nil),               // 101: unum.v1.DropUserRequest
-	(*DropUserResponse)(nil),              // 102: unum.v1.DropUserResponse
-	(*InviteRequest)(nil),                 // 103: unum.v1.InviteRequest
-	(*InviteResponse)(nil),                // 104: unum.v1.InviteResponse
-	(*LoginRequest)(nil),                  // 105: unum.v1.LoginRequest
-	(*BeginLoginRequest)(nil),             // 106: unum.v1.BeginLoginRequest
-	(*BeginLoginResponse)(nil),            // 107: unum.v1.BeginLoginResponse
-	(*LoginResponse)(nil),                 // 108: unum.v1.LoginResponse
-	(*LogoutRequest)(nil),                 // 109: unum.v1.LogoutRequest
-	(*LogoutResponse)(nil),                // 110: unum.v1.LogoutResponse
-	(*WhoamiRequest)(nil),                 // 111: unum.v1.WhoamiRequest
-	(*WhoamiResponse)(nil),                // 112: unum.v1.WhoamiResponse
-	(*ListLostRequest)(nil),               // 113: unum.v1.ListLostRequest
-	(*ListLostResponse)(nil),              // 114: unum.v1.ListLostResponse
-	(*LostRest)(nil),                      // 115: unum.v1.LostRest
-	(*ReadLostRequest)(nil),               // 116: unum.v1.ReadLostRequest
-	(*ReadLostResponse)(nil),              // 117: unum.v1.ReadLostResponse
-	(*LostFile)(nil),                      // 118: unum.v1.LostFile
-	(*DropLostRequest)(nil),               // 119: unum.v1.DropLostRequest
-	(*DropLostResponse)(nil),              // 120: unum.v1.DropLostResponse
-	(*CheckRequest)(nil),                  // 121: unum.v1.CheckRequest
-	(*CheckResponse)(nil),                 // 122: unum.v1.CheckResponse
-	(*Fault)(nil),                         // 123: unum.v1.Fault
-	(*CheckedVolume)(nil),                 // 124: unum.v1.CheckedVolume
-	(*RoomRequest)(nil),                   // 125: unum.v1.RoomRequest
-	(*RoomResponse)(nil),                  // 126: unum.v1.RoomResponse
-	(*Disk)(nil),                          // 127: unum.v1.Disk
-	(*VolumeRoom)(nil),                    // 128: unum.v1.VolumeRoom
-	(*UsageRequest)(nil),                  // 129: unum.v1.UsageRequest
-	(*UsageResponse)(nil),                 // 130: unum.v1.UsageResponse
-	(*UsageEntry)(nil),                    // 131: unum.v1.UsageEntry
-	(*FindRequest)(nil),                   // 132: unum.v1.FindRequest
-	(*FindPattern)(nil),                   // 133: unum.v1.FindPattern
-	(*FindRange)(nil),                     // 134: unum.v1.FindRange
-	(*FindResponse)(nil),                  // 135: unum.v1.FindResponse
-	(*FindDetails)(nil),                   // 136: unum.v1.FindDetails
-	(*FindProblem)(nil),                   // 137: unum.v1.FindProblem
-	(*Snapshot)(nil),                      // 138: unum.v1.Snapshot
-	(*SnapshotRequest)(nil),               // 139: unum.v1.SnapshotRequest
-	(*SnapshotResponse)(nil),              // 140: unum.v1.SnapshotResponse
-	(*ListSnapshotsRequest)(nil),          // 141: unum.v1.ListSnapshotsRequest
-	(*ListSnapshotsResponse)(nil),         // 142: unum.v1.ListSnapshotsResponse
-	(*DeleteSnapshotRequest)(nil),         // 143: unum.v1.DeleteSnapshotRequest
-	(*DeleteSnapshotResponse)(nil),        // 144: unum.v1.DeleteSnapshotResponse
-	(*SendRequest)(nil),                   // 145: unum.v1.SendRequest
-	(*SendResponse)(nil),                  // 146: unum.v1.SendResponse
-	(*CompareRequest)(nil),                // 147: unum.v1.CompareRequest
-	(*CompareResponse)(nil),               // 148: unum.v1.CompareResponse
-	(*Volume)(nil),                        // 149: unum.v1.Volume
-	(*Stripes)(nil),                       // 150: unum.v1.Stripes
-	(*ListVolumesRequest)(nil),            // 151: unum.v1.ListVolumesRequest
-	(*ListVolumesResponse)(nil),           // 152: unum.v1.ListVolumesResponse
-	(*CreateVolumeRequest)(nil),           // 153: unum.v1.CreateVolumeRequest
-	(*SetVolumeRequest)(nil),              // 154: unum.v1.SetVolumeRequest
-	(*UserQuotas)(nil),                    // 155: unum.v1.UserQuotas
-	(*QuotaRequest)(nil),                  // 156: unum.v1.QuotaRequest
-	(*QuotaResponse)(nil),                 // 157: unum.v1.QuotaResponse
-	(*UserUsage)(nil),                     // 158: unum.v1.UserUsage
-	(*SetVolumeResponse)(nil),             // 159: unum.v1.SetVolumeResponse
-	(*CreateVolumeResponse)(nil),          // 160: unum.v1.CreateVolumeResponse
-	(*DeleteVolumeRequest)(nil),           // 161: unum.v1.DeleteVolumeRequest
-	(*DeleteVolumeResponse)(nil),          // 162: unum.v1.DeleteVolumeResponse
-	(*Amount)(nil),                        // 163: unum.v1.Amount
-	(*IndexRange)(nil),                    // 164: unum.v1.IndexRange
-	(*Dependency)(nil),                    // 165: unum.v1.Dependency
-	(*Layout)(nil),                        // 166: unum.v1.Layout
-	(*Mail)(nil),                          // 167: unum.v1.Mail
-	(*ResourceLimit)(nil),                 // 168: unum.v1.ResourceLimit
-	(*SubmitRequest)(nil),                 // 169: unum.v1.SubmitRequest
-	(*SubmitResponse)(nil),                // 170: unum.v1.SubmitResponse
-	(*ListQueueRequest)(nil),              // 171: unum.v1.ListQueueRequest
-	(*ListQueueResponse)(nil),             // 172: unum.v1.ListQueueResponse
-	(*QueueEntry)(nil),                    // 173: unum.v1.QueueEntry
-	(*Migration)(nil),                     // 174: unum.v1.Migration
-	(*Step)(nil),                          // 175: unum.v1.Step
-	(*UpdateJobRequest)(nil),              // 176: unum.v1.UpdateJobRequest
-	(*UpdateJobResponse)(nil),             // 177: unum.v1.UpdateJobResponse
-	(*Partition)(nil),                     // 178: unum.v1.Partition
-	(*License)(nil),                       // 179: unum.v1.License
-	(*Reservation)(nil),                   // 180: unum.v1.Reservation
-	(*SiteRequest)(nil),                   // 181: unum.v1.SiteRequest
-	(*SiteResponse)(nil),                  // 182: unum.v1.SiteResponse
-	(*ChangeSiteRequest)(nil),             // 183: unum.v1.ChangeSiteRequest
-	(*ChangeSiteResponse)(nil),            // 184: unum.v1.ChangeSiteResponse
-	(*ChangeQueueRequest)(nil),            // 185: unum.v1.ChangeQueueRequest
-	(*ChangeQueueResponse)(nil),           // 186: unum.v1.ChangeQueueResponse
-	(*QueueNodesRequest)(nil),             // 187: unum.v1.QueueNodesRequest
-	(*QueueNodesResponse)(nil),            // 188: unum.v1.QueueNodesResponse
-	(*QueueNode)(nil),                     // 189: unum.v1.QueueNode
-	(*UserLimitsRequest)(nil),             // 190: unum.v1.UserLimitsRequest
-	(*UserLimitsResponse)(nil),            // 191: unum.v1.UserLimitsResponse
-	(*UserLimit)(nil),                     // 192: unum.v1.UserLimit
-	(*Holding)(nil),                       // 193: unum.v1.Holding
-	(*AccountsRequest)(nil),               // 194: unum.v1.AccountsRequest
-	(*AccountsResponse)(nil),              // 195: unum.v1.AccountsResponse
-	(*Account)(nil),                       // 196: unum.v1.Account
-	(*Share)(nil),                         // 197: unum.v1.Share
-	(*ShareServer)(nil),                   // 198: unum.v1.ShareServer
-	(*AddShareRequest)(nil),               // 199: unum.v1.AddShareRequest
-	(*AddShareResponse)(nil),              // 200: unum.v1.AddShareResponse
-	(*SetShareRequest)(nil),               // 201: unum.v1.SetShareRequest
-	(*SetShareResponse)(nil),              // 202: unum.v1.SetShareResponse
-	(*ListSharesRequest)(nil),             // 203: unum.v1.ListSharesRequest
-	(*ListSharesResponse)(nil),            // 204: unum.v1.ListSharesResponse
-	(*RemoveShareRequest)(nil),            // 205: unum.v1.RemoveShareRequest
-	(*RemoveShareResponse)(nil),           // 206: unum.v1.RemoveShareResponse
-	(*AccessKey)(nil),                     // 207: unum.v1.AccessKey
-	(*CreateAccessKeyRequest)(nil),        // 208: unum.v1.CreateAccessKeyRequest
-	(*CreateAccessKeyResponse)(nil),       // 209: unum.v1.CreateAccessKeyResponse
-	(*ListAccessKeysRequest)(nil),         // 210: unum.v1.ListAccessKeysRequest
-	(*ListAccessKeysResponse)(nil),        // 211: unum.v1.ListAccessKeysResponse
-	(*RevokeAccessKeyRequest)(nil),        // 212: unum.v1.RevokeAccessKeyRequest
-	(*RevokeAccessKeyResponse)(nil),       // 213: unum.v1.RevokeAccessKeyResponse
-	(*ShareCertificateRequest)(nil),       // 214: unum.v1.ShareCertificateRequest
-	(*ShareCertificateResponse)(nil),      // 215: unum.v1.ShareCertificateResponse
-	(*ConsoleLoginRequest)(nil),           // 216: unum.v1.ConsoleLoginRequest
-	(*ConsoleLoginResponse)(nil),          // 217: unum.v1.ConsoleLoginResponse
-	(*OfflineRequest)(nil),                // 218: unum.v1.OfflineRequest
-	(*OfflineResponse)(nil),               // 219: unum.v1.OfflineResponse
-	(*OfflineData)(nil),                   // 220: unum.v1.OfflineData
-	(*OfflineVolumesResponse)(nil),        // 221: unum.v1.OfflineVolumesResponse
-	(*OfflineVolume)(nil),                 // 222: unum.v1.OfflineVolume
-	(*OfflineChange)(nil),                 // 223: unum.v1.OfflineChange
-	(*DiscardRequest)(nil),                // 224: unum.v1.DiscardRequest
-	(*KeepRequest)(nil),                   // 225: unum.v1.KeepRequest
-	(*KeepOpenedResponse)(nil),            // 226: unum.v1.KeepOpenedResponse
-	(*UnkeepRequest)(nil),                 // 227: unum.v1.UnkeepRequest
-	(*UnkeepResponse)(nil),                // 228: unum.v1.UnkeepResponse
-	(*HoardRequest)(nil),                  // 229: unum.v1.HoardRequest
-	(*KeptPath)(nil),                      // 230: unum.v1.KeptPath
-	(*MissingPath)(nil),                   // 231: unum.v1.MissingPath
-	(*ConflictRequest)(nil),               // 232: unum.v1.ConflictRequest
-	(*Conflict)(nil),                      // 233: unum.v1.Conflict
-	nil,                                   // 234: unum.v1.Member.LabelsEntry
-	nil,                                   // 235: unum.v1.Person.AccountsEntry
-	nil,                                   // 236: unum.v1.PeopleResponse.LocalUidsEntry
-	nil,                                   // 237: unum.v1.PeopleResponse.LocalGidsEntry
-	nil,                                   // 238: unum.v1.LostFile.XattrsEntry
-	(*UserQuotas_Exception)(nil),          // 239: unum.v1.UserQuotas.Exception
-	nil,                                   // 240: unum.v1.Amount.ResourcesEntry
-	nil,                                   // 241: unum.v1.SubmitRequest.TagsEntry
-	nil,                                   // 242: unum.v1.SubmitRequest.LabelsEntry
-	nil,                                   // 243: unum.v1.SubmitRequest.LicensesEntry
-	nil,                                   // 244: unum.v1.QueueEntry.TagsEntry
-	nil,                                   // 245: unum.v1.QueueEntry.LicensesEntry
-	nil,                                   // 246: unum.v1.UpdateJobRequest.TagsEntry
-	(*UpdateJobRequest_Dependencies)(nil), // 247: unum.v1.UpdateJobRequest.Dependencies
-	nil,                                   // 248: unum.v1.QueueNode.LabelsEntry
-	(*durationpb.Duration)(nil),           // 249: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),         // 250: google.protobuf.Timestamp
+	(*FenceRequest)(nil),                  // 23: unum.v1.FenceRequest
+	(*FenceResponse)(nil),                 // 24: unum.v1.FenceResponse
+	(*MeetRequest)(nil),                   // 25: unum.v1.MeetRequest
+	(*MeetResponse)(nil),                  // 26: unum.v1.MeetResponse
+	(*HandOverRequest)(nil),               // 27: unum.v1.HandOverRequest
+	(*HandOverResponse)(nil),              // 28: unum.v1.HandOverResponse
+	(*StopClusterRequest)(nil),            // 29: unum.v1.StopClusterRequest
+	(*StopClusterResponse)(nil),           // 30: unum.v1.StopClusterResponse
+	(*LoadsRequest)(nil),                  // 31: unum.v1.LoadsRequest
+	(*LoadsResponse)(nil),                 // 32: unum.v1.LoadsResponse
+	(*ResolveRequest)(nil),                // 33: unum.v1.ResolveRequest
+	(*ResolveResponse)(nil),               // 34: unum.v1.ResolveResponse
+	(*Load)(nil),                          // 35: unum.v1.Load
+	(*DigestRequest)(nil),                 // 36: unum.v1.DigestRequest
+	(*DigestResponse)(nil),                // 37: unum.v1.DigestResponse
+	(*StatusRequest)(nil),                 // 38: unum.v1.StatusRequest
+	(*StatusResponse)(nil),                // 39: unum.v1.StatusResponse
+	(*Condition)(nil),                     // 40: unum.v1.Condition
+	(*Member)(nil),                        // 41: unum.v1.Member
+	(*Self)(nil),                          // 42: unum.v1.Self
+	(*Restore)(nil),                       // 43: unum.v1.Restore
+	(*Group)(nil),                         // 44: unum.v1.Group
+	(*HealthyRequest)(nil),                // 45: unum.v1.HealthyRequest
+	(*HealthyResponse)(nil),               // 46: unum.v1.HealthyResponse
+	(*TokenRequest)(nil),                  // 47: unum.v1.TokenRequest
+	(*TokenResponse)(nil),                 // 48: unum.v1.TokenResponse
+	(*TokensRequest)(nil),                 // 49: unum.v1.TokensRequest
+	(*TokensResponse)(nil),                // 50: unum.v1.TokensResponse
+	(*JoinToken)(nil),                     // 51: unum.v1.JoinToken
+	(*RevokeRequest)(nil),                 // 52: unum.v1.RevokeRequest
+	(*RevokeResponse)(nil),                // 53: unum.v1.RevokeResponse
+	(*VersionRequest)(nil),                // 54: unum.v1.VersionRequest
+	(*VersionResponse)(nil),               // 55: unum.v1.VersionResponse
+	(*ConfigRequest)(nil),                 // 56: unum.v1.ConfigRequest
+	(*ConfigResponse)(nil),                // 57: unum.v1.ConfigResponse
+	(*Setting)(nil),                       // 58: unum.v1.Setting
+	(*Job)(nil),                           // 59: unum.v1.Job
+	(*ListJobsRequest)(nil),               // 60: unum.v1.ListJobsRequest
+	(*ListJobsResponse)(nil),              // 61: unum.v1.ListJobsResponse
+	(*KillRequest)(nil),                   // 62: unum.v1.KillRequest
+	(*KillResponse)(nil),                  // 63: unum.v1.KillResponse
+	(*MigrateRequest)(nil),                // 64: unum.v1.MigrateRequest
+	(*MigrateResponse)(nil),               // 65: unum.v1.MigrateResponse
+	(*CheckpointRequest)(nil),             // 66: unum.v1.CheckpointRequest
+	(*CheckpointResponse)(nil),            // 67: unum.v1.CheckpointResponse
+	(*RestoreRequest)(nil),                // 68: unum.v1.RestoreRequest
+	(*RestoreResponse)(nil),               // 69: unum.v1.RestoreResponse
+	(*ForgetRequest)(nil),                 // 70: unum.v1.ForgetRequest
+	(*ForgetResponse)(nil),                // 71: unum.v1.ForgetResponse
+	(*WaitRequest)(nil),                   // 72: unum.v1.WaitRequest
+	(*WaitResponse)(nil),                  // 73: unum.v1.WaitResponse
+	(*LogsRequest)(nil),                   // 74: unum.v1.LogsRequest
+	(*LogsResponse)(nil),                  // 75: unum.v1.LogsResponse
+	(*WhyRequest)(nil),                    // 76: unum.v1.WhyRequest
+	(*WhyResponse)(nil),                   // 77: unum.v1.WhyResponse
+	(*Key)(nil),                           // 78: unum.v1.Key
+	(*GetRequest)(nil),                    // 79: unum.v1.GetRequest
+	(*GetResponse)(nil),                   // 80: unum.v1.GetResponse
+	(*PutRequest)(nil),                    // 81: unum.v1.PutRequest
+	(*PutResponse)(nil),                   // 82: unum.v1.PutResponse
+	(*DeleteRequest)(nil),                 // 83: unum.v1.DeleteRequest
+	(*DeleteResponse)(nil),                // 84: unum.v1.DeleteResponse
+	(*ListRequest)(nil),                   // 85: unum.v1.ListRequest
+	(*ListResponse)(nil),                  // 86: unum.v1.ListResponse
+	(*WatchRequest)(nil),                  // 87: unum.v1.WatchRequest
+	(*WatchResponse)(nil),                 // 88: unum.v1.WatchResponse
+	(*Event)(nil),                         // 89: unum.v1.Event
+	(*AuditRequest)(nil),                  // 90: unum.v1.AuditRequest
+	(*AuditResponse)(nil),                 // 91: unum.v1.AuditResponse
+	(*AuditEntry)(nil),                    // 92: unum.v1.AuditEntry
+	(*Person)(nil),                        // 93: unum.v1.Person
+	(*PeopleRequest)(nil),                 // 94: unum.v1.PeopleRequest
+	(*PeopleResponse)(nil),                // 95: unum.v1.PeopleResponse
+	(*MapUserRequest)(nil),                // 96: unum.v1.MapUserRequest
+	(*MapUserResponse)(nil),               // 97: unum.v1.MapUserResponse
+	(*User)(nil),                          // 98: unum.v1.User
+	(*ListUsersRequest)(nil),              // 99: unum.v1.ListUsersRequest
+	(*ListUsersResponse)(nil),             // 100: unum.v1.ListUsersResponse
+	(*PutUserRequest)(nil),                // 101: unum.v1.PutUserRequest
+	(*PutUserResponse)(nil),               // 102: unum.v1.PutUserResponse
+	(*DropUserRequest)(nil),               // 103: unum.v1.DropUserRequest
+	(*DropUserResponse)(nil),              // 104: unum.v1.DropUserResponse
+	(*InviteRequest)(nil),                 // 105: unum.v1.InviteRequest
+	(*InviteResponse)(nil),                // 106: unum.v1.InviteResponse
+	(*LoginRequest)(nil),                  // 107: unum.v1.LoginRequest
+	(*BeginLoginRequest)(nil),             // 108: unum.v1.BeginLoginRequest
+	(*BeginLoginResponse)(nil),            // 109: unum.v1.BeginLoginResponse
+	(*LoginResponse)(nil),                 // 110: unum.v1.LoginResponse
+	(*LogoutRequest)(nil),                 // 111: unum.v1.LogoutRequest
+	(*LogoutResponse)(nil),                // 112: unum.v1.LogoutResponse
+	(*WhoamiRequest)(nil),                 // 113: unum.v1.WhoamiRequest
+	(*WhoamiResponse)(nil),                // 114: unum.v1.WhoamiResponse
+	(*ListLostRequest)(nil),               // 115: unum.v1.ListLostRequest
+	(*ListLostResponse)(nil),              // 116: unum.v1.ListLostResponse
+	(*LostRest)(nil),                      // 117: unum.v1.LostRest
+	(*ReadLostRequest)(nil),               // 118: unum.v1.ReadLostRequest
+	(*ReadLostResponse)(nil),              // 119: unum.v1.ReadLostResponse
+	(*LostFile)(nil),                      // 120: unum.v1.LostFile
+	(*DropLostRequest)(nil),               // 121: unum.v1.DropLostRequest
+	(*DropLostResponse)(nil),              // 122: unum.v1.DropLostResponse
+	(*CheckRequest)(nil),                  // 123: unum.v1.CheckRequest
+	(*CheckResponse)(nil),                 // 124: unum.v1.CheckResponse
+	(*Fault)(nil),                         // 125: unum.v1.Fault
+	(*CheckedVolume)(nil),                 // 126: unum.v1.CheckedVolume
+	(*RoomRequest)(nil),                   // 127: unum.v1.RoomRequest
+	(*RoomResponse)(nil),                  // 128: unum.v1.RoomResponse
+	(*Disk)(nil),                          // 129: unum.v1.Disk
+	(*VolumeRoom)(nil),                    // 130: unum.v1.VolumeRoom
+	(*UsageRequest)(nil),                  // 131: unum.v1.UsageRequest
+	(*UsageResponse)(nil),                 // 132: unum.v1.UsageResponse
+	(*UsageEntry)(nil),                    // 133: unum.v1.UsageEntry
+	(*FindRequest)(nil),                   // 134: unum.v1.FindRequest
+	(*FindPattern)(nil),                   // 135: unum.v1.FindPattern
+	(*FindRange)(nil),                     // 136: unum.v1.FindRange
+	(*FindResponse)(nil),                  // 137: unum.v1.FindResponse
+	(*FindDetails)(nil),                   // 138: unum.v1.FindDetails
+	(*FindProblem)(nil),                   // 139: unum.v1.FindProblem
+	(*Snapshot)(nil),                      // 140: unum.v1.Snapshot
+	(*SnapshotRequest)(nil),               // 141: unum.v1.SnapshotRequest
+	(*SnapshotResponse)(nil),              // 142: unum.v1.SnapshotResponse
+	(*ListSnapshotsRequest)(nil),          // 143: unum.v1.ListSnapshotsRequest
+	(*ListSnapshotsResponse)(nil),         // 144: unum.v1.ListSnapshotsResponse
+	(*DeleteSnapshotRequest)(nil),         // 145: unum.v1.DeleteSnapshotRequest
+	(*DeleteSnapshotResponse)(nil),        // 146: unum.v1.DeleteSnapshotResponse
+	(*SendRequest)(nil),                   // 147: unum.v1.SendRequest
+	(*SendResponse)(nil),                  // 148: unum.v1.SendResponse
+	(*CompareRequest)(nil),                // 149: unum.v1.CompareRequest
+	(*CompareResponse)(nil),               // 150: unum.v1.CompareResponse
+	(*Volume)(nil),                        // 151: unum.v1.Volume
+	(*Stripes)(nil),                       // 152: unum.v1.Stripes
+	(*ListVolumesRequest)(nil),            // 153: unum.v1.ListVolumesRequest
+	(*ListVolumesResponse)(nil),           // 154: unum.v1.ListVolumesResponse
+	(*CreateVolumeRequest)(nil),           // 155: unum.v1.CreateVolumeRequest
+	(*SetVolumeRequest)(nil),              // 156: unum.v1.SetVolumeRequest
+	(*UserQuotas)(nil),                    // 157: unum.v1.UserQuotas
+	(*QuotaRequest)(nil),                  // 158: unum.v1.QuotaRequest
+	(*QuotaResponse)(nil),                 // 159: unum.v1.QuotaResponse
+	(*UserUsage)(nil),                     // 160: unum.v1.UserUsage
+	(*SetVolumeResponse)(nil),             // 161: unum.v1.SetVolumeResponse
+	(*CreateVolumeResponse)(nil),          // 162: unum.v1.CreateVolumeResponse
+	(*DeleteVolumeRequest)(nil),           // 163: unum.v1.DeleteVolumeRequest
+	(*DeleteVolumeResponse)(nil),          // 164: unum.v1.DeleteVolumeResponse
+	(*Amount)(nil),                        // 165: unum.v1.Amount
+	(*IndexRange)(nil),                    // 166: unum.v1.IndexRange
+	(*Dependency)(nil),                    // 167: unum.v1.Dependency
+	(*Layout)(nil),                        // 168: unum.v1.Layout
+	(*Mail)(nil),                          // 169: unum.v1.Mail
+	(*ResourceLimit)(nil),                 // 170: unum.v1.ResourceLimit
+	(*SubmitRequest)(nil),                 // 171: unum.v1.SubmitRequest
+	(*SubmitResponse)(nil),                // 172: unum.v1.SubmitResponse
+	(*ListQueueRequest)(nil),              // 173: unum.v1.ListQueueRequest
+	(*ListQueueResponse)(nil),             // 174: unum.v1.ListQueueResponse
+	(*QueueEntry)(nil),                    // 175: unum.v1.QueueEntry
+	(*Migration)(nil),                     // 176: unum.v1.Migration
+	(*Step)(nil),                          // 177: unum.v1.Step
+	(*UpdateJobRequest)(nil),              // 178: unum.v1.UpdateJobRequest
+	(*UpdateJobResponse)(nil),             // 179: unum.v1.UpdateJobResponse
+	(*Partition)(nil),                     // 180: unum.v1.Partition
+	(*License)(nil),                       // 181: unum.v1.License
+	(*Reservation)(nil),                   // 182: unum.v1.Reservation
+	(*SiteRequest)(nil),                   // 183: unum.v1.SiteRequest
+	(*SiteResponse)(nil),                  // 184: unum.v1.SiteResponse
+	(*ChangeSiteRequest)(nil),             // 185: unum.v1.ChangeSiteRequest
+	(*ChangeSiteResponse)(nil),            // 186: unum.v1.ChangeSiteResponse
+	(*ChangeQueueRequest)(nil),            // 187: unum.v1.ChangeQueueRequest
+	(*ChangeQueueResponse)(nil),           // 188: unum.v1.ChangeQueueResponse
+	(*QueueNodesRequest)(nil),             // 189: unum.v1.QueueNodesRequest
+	(*QueueNodesResponse)(nil),            // 190: unum.v1.QueueNodesResponse
+	(*QueueNode)(nil),                     // 191: unum.v1.QueueNode
+	(*UserLimitsRequest)(nil),             // 192: unum.v1.UserLimitsRequest
+	(*UserLimitsResponse)(nil),            // 193: unum.v1.UserLimitsResponse
+	(*UserLimit)(nil),                     // 194: unum.v1.UserLimit
+	(*Holding)(nil),                       // 195: unum.v1.Holding
+	(*AccountsRequest)(nil),               // 196: unum.v1.AccountsRequest
+	(*AccountsResponse)(nil),              // 197: unum.v1.AccountsResponse
+	(*Account)(nil),                       // 198: unum.v1.Account
+	(*Share)(nil),                         // 199: unum.v1.Share
+	(*ShareServer)(nil),                   // 200: unum.v1.ShareServer
+	(*AddShareRequest)(nil),               // 201: unum.v1.AddShareRequest
+	(*AddShareResponse)(nil),              // 202: unum.v1.AddShareResponse
+	(*SetShareRequest)(nil),               // 203: unum.v1.SetShareRequest
+	(*SetShareResponse)(nil),              // 204: unum.v1.SetShareResponse
+	(*ListSharesRequest)(nil),             // 205: unum.v1.ListSharesRequest
+	(*ListSharesResponse)(nil),            // 206: unum.v1.ListSharesResponse
+	(*RemoveShareRequest)(nil),            // 207: unum.v1.RemoveShareRequest
+	(*RemoveShareResponse)(nil),           // 208: unum.v1.RemoveShareResponse
+	(*AccessKey)(nil),                     // 209: unum.v1.AccessKey
+	(*CreateAccessKeyRequest)(nil),        // 210: unum.v1.CreateAccessKeyRequest
+	(*CreateAccessKeyResponse)(nil),       // 211: unum.v1.CreateAccessKeyResponse
+	(*ListAccessKeysRequest)(nil),         // 212: unum.v1.ListAccessKeysRequest
+	(*ListAccessKeysResponse)(nil),        // 213: unum.v1.ListAccessKeysResponse
+	(*RevokeAccessKeyRequest)(nil),        // 214: unum.v1.RevokeAccessKeyRequest
+	(*RevokeAccessKeyResponse)(nil),       // 215: unum.v1.RevokeAccessKeyResponse
+	(*ShareCertificateRequest)(nil),       // 216: unum.v1.ShareCertificateRequest
+	(*ShareCertificateResponse)(nil),      // 217: unum.v1.ShareCertificateResponse
+	(*ConsoleLoginRequest)(nil),           // 218: unum.v1.ConsoleLoginRequest
+	(*ConsoleLoginResponse)(nil),          // 219: unum.v1.ConsoleLoginResponse
+	(*OfflineRequest)(nil),                // 220: unum.v1.OfflineRequest
+	(*OfflineResponse)(nil),               // 221: unum.v1.OfflineResponse
+	(*OfflineData)(nil),                   // 222: unum.v1.OfflineData
+	(*OfflineVolumesResponse)(nil),        // 223: unum.v1.OfflineVolumesResponse
+	(*OfflineVolume)(nil),                 // 224: unum.v1.OfflineVolume
+	(*OfflineChange)(nil),                 // 225: unum.v1.OfflineChange
+	(*DiscardRequest)(nil),                // 226: unum.v1.DiscardRequest
+	(*KeepRequest)(nil),                   // 227: unum.v1.KeepRequest
+	(*KeepOpenedResponse)(nil),            // 228: unum.v1.KeepOpenedResponse
+	(*UnkeepRequest)(nil),                 // 229: unum.v1.UnkeepRequest
+	(*UnkeepResponse)(nil),                // 230: unum.v1.UnkeepResponse
+	(*HoardRequest)(nil),                  // 231: unum.v1.HoardRequest
+	(*KeptPath)(nil),                      // 232: unum.v1.KeptPath
+	(*MissingPath)(nil),                   // 233: unum.v1.MissingPath
+	(*ConflictRequest)(nil),               // 234: unum.v1.ConflictRequest
+	(*Conflict)(nil),                      // 235: unum.v1.Conflict
+	nil,                                   // 236: unum.v1.Member.LabelsEntry
+	nil,                                   // 237: unum.v1.Person.AccountsEntry
+	nil,                                   // 238: unum.v1.PeopleResponse.LocalUidsEntry
+	nil,                                   // 239: unum.v1.PeopleResponse.LocalGidsEntry
+	nil,                                   // 240: unum.v1.LostFile.XattrsEntry
+	(*UserQuotas_Exception)(nil),          // 241: unum.v1.UserQuotas.Exception
+	nil,                                   // 242: unum.v1.Amount.ResourcesEntry
+	nil,                                   // 243: unum.v1.SubmitRequest.TagsEntry
+	nil,                                   // 244: unum.v1.SubmitRequest.LabelsEntry
+	nil,                                   // 245: unum.v1.SubmitRequest.LicensesEntry
+	nil,                                   // 246: unum.v1.QueueEntry.TagsEntry
+	nil,                                   // 247: unum.v1.QueueEntry.LicensesEntry
+	nil,                                   // 248: unum.v1.UpdateJobRequest.TagsEntry
+	(*UpdateJobRequest_Dependencies)(nil), // 249: unum.v1.UpdateJobRequest.Dependencies
+	nil,                                   // 250: unum.v1.QueueNode.LabelsEntry
+	(*durationpb.Duration)(nil),           // 251: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),         // 252: google.protobuf.Timestamp
 }
 var file_unum_proto_depIdxs = []int32{
-	249, // 0: unum.v1.DrainRequest.timeout:type_name -> google.protobuf.Duration
-	249, // 1: unum.v1.MaintainRequest.duration:type_name -> google.protobuf.Duration
-	250, // 2: unum.v1.MaintainResponse.until:type_name -> google.protobuf.Timestamp
-	33,  // 3: unum.v1.LoadsResponse.loads:type_name -> unum.v1.Load
-	249, // 4: unum.v1.Load.age:type_name -> google.protobuf.Duration
-	39,  // 5: unum.v1.StatusResponse.members:type_name -> unum.v1.Member
-	38,  // 6: unum.v1.StatusResponse.conditions:type_name -> unum.v1.Condition
-	40,  // 7: unum.v1.Member.self:type_name -> unum.v1.Self
-	249, // 8: unum.v1.Member.silent:type_name -> google.protobuf.Duration
-	234, // 9: unum.v1.Member.labels:type_name -> unum.v1.Member.LabelsEntry
-	250, // 10: unum.v1.Member.maintenance_until:type_name -> google.protobuf.Timestamp
-	42,  // 11: unum.v1.Self.groups:type_name -> unum.v1.Group
-	249, // 12: unum.v1.Self.uptime:type_name -> google.protobuf.Duration
-	250, // 13: unum.v1.Self.clock:type_name -> google.protobuf.Timestamp
-	41,  // 14: unum.v1.Self.restore:type_name -> unum.v1.Restore
-	249, // 15: unum.v1.Restore.since:type_name -> google.protobuf.Duration
-	249, // 16: unum.v1.Restore.over:type_name -> google.protobuf.Duration
-	249, // 17: unum.v1.Restore.took:type_name -> google.protobuf.Duration
-	249, // 18: unum.v1.TokenRequest.lifetime:type_name -> google.protobuf.Duration
+	251, // 0: unum.v1.DrainRequest.timeout:type_name -> google.protobuf.Duration
+	251, // 1: unum.v1.MaintainRequest.duration:type_name -> google.protobuf.Duration
+	252, // 2: unum.v1.MaintainResponse.until:type_name -> google.protobuf.Timestamp
+	35,  // 3: unum.v1.LoadsResponse.loads:type_name -> unum.v1.Load
+	251, // 4: unum.v1.Load.age:type_name -> google.protobuf.Duration
+	41,  // 5: unum.v1.StatusResponse.members:type_name -> unum.v1.Member
+	40,  // 6: unum.v1.StatusResponse.conditions:type_name -> unum.v1.Condition
+	42,  // 7: unum.v1.Member.self:type_name -> unum.v1.Self
+	251, // 8: unum.v1.Member.silent:type_name -> google.protobuf.Duration
+	236, // 9: unum.v1.Member.labels:type_name -> unum.v1.Member.LabelsEntry
+	252, // 10: unum.v1.Member.maintenance_until:type_name -> google.protobuf.Timestamp
+	44,  // 11: unum.v1.Self.groups:type_name -> unum.v1.Group
+	251, // 12: unum.v1.Self.uptime:type_name -> google.protobuf.Duration
+	252, // 13: unum.v1.Self.clock:type_name -> google.protobuf.Timestamp
+	43,  // 14: unum.v1.Self.restore:type_name -> unum.v1.Restore
+	251, // 15: unum.v1.Restore.since:type_name -> google.protobuf.Duration
+	251, // 16: unum.v1.Restore.over:type_name -> google.protobuf.Duration
+	251, // 17: unum.v1.Restore.took:type_name -> google.protobuf.Duration
+	251, // 18: unum.v1.TokenRequest.lifetime:type_name -> google.protobuf.Duration
 	0,   // 19: unum.v1.TokenRequest.role:type_name -> unum.v1.Role
-	49,  // 20: unum.v1.TokensResponse.tokens:type_name -> unum.v1.JoinToken
+	51,  // 20: unum.v1.TokensResponse.tokens:type_name -> unum.v1.JoinToken
 	0,   // 21: unum.v1.JoinToken.role:type_name -> unum.v1.Role
-	250, // 22: unum.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
-	56,  // 23: unum.v1.ConfigResponse.settings:type_name -> unum.v1.Setting
+	252, // 22: unum.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
+	58,  // 23: unum.v1.ConfigResponse.settings:type_name -> unum.v1.Setting
 	1,   // 24: unum.v1.Job.state:type_name -> unum.v1.Job.State
-	250, // 25: unum.v1.Job.start:type_name -> google.protobuf.Timestamp
-	250, // 26: unum.v1.Job.end:type_name -> google.protobuf.Timestamp
-	249, // 27: unum.v1.Job.cpu:type_name -> google.protobuf.Duration
-	57,  // 28: unum.v1.ListJobsResponse.jobs:type_name -> unum.v1.Job
+	252, // 25: unum.v1.Job.start:type_name -> google.protobuf.Timestamp
+	252, // 26: unum.v1.Job.end:type_name -> google.protobuf.Timestamp
+	251, // 27: unum.v1.Job.cpu:type_name -> google.protobuf.Duration
+	59,  // 28: unum.v1.ListJobsResponse.jobs:type_name -> unum.v1.Job
 	2,   // 29: unum.v1.KillRequest.target:type_name -> unum.v1.KillRequest.Target
-	249, // 30: unum.v1.MigrateResponse.freeze:type_name -> google.protobuf.Duration
-	249, // 31: unum.v1.MigrateResponse.total:type_name -> google.protobuf.Duration
-	250, // 32: unum.v1.CheckpointResponse.time:type_name -> google.protobuf.Timestamp
-	249, // 33: unum.v1.CheckpointResponse.freeze:type_name -> google.protobuf.Duration
-	57,  // 34: unum.v1.WaitResponse.job:type_name -> unum.v1.Job
-	76,  // 35: unum.v1.GetResponse.key:type_name -> unum.v1.Key
-	76,  // 36: unum.v1.ListResponse.keys:type_name -> unum.v1.Key
-	87,  // 37: unum.v1.WatchResponse.events:type_name -> unum.v1.Event
-	90,  // 38: unum.v1.AuditResponse.entries:type_name -> unum.v1.AuditEntry
-	250, // 39: unum.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
-	235, // 40: unum.v1.Person.accounts:type_name -> unum.v1.Person.AccountsEntry
-	91,  // 41: unum.v1.PeopleResponse.people:type_name -> unum.v1.Person
-	236, // 42: unum.v1.PeopleResponse.local_uids:type_name -> unum.v1.PeopleResponse.LocalUidsEntry
-	237, // 43: unum.v1.PeopleResponse.local_gids:type_name -> unum.v1.PeopleResponse.LocalGidsEntry
-	96,  // 44: unum.v1.ListUsersResponse.users:type_name -> unum.v1.User
-	96,  // 45: unum.v1.PutUserRequest.user:type_name -> unum.v1.User
-	249, // 46: unum.v1.InviteRequest.lifetime:type_name -> google.protobuf.Duration
-	249, // 47: unum.v1.BeginLoginResponse.interval:type_name -> google.protobuf.Duration
-	96,  // 48: unum.v1.LoginResponse.user:type_name -> unum.v1.User
-	250, // 49: unum.v1.LoginResponse.renewable:type_name -> google.protobuf.Timestamp
-	96,  // 50: unum.v1.WhoamiResponse.user:type_name -> unum.v1.User
-	250, // 51: unum.v1.WhoamiResponse.expires:type_name -> google.protobuf.Timestamp
-	115, // 52: unum.v1.ListLostResponse.rests:type_name -> unum.v1.LostRest
-	250, // 53: unum.v1.LostRest.time:type_name -> google.protobuf.Timestamp
-	250, // 54: unum.v1.LostRest.expires:type_name -> google.protobuf.Timestamp
-	118, // 55: unum.v1.ReadLostResponse.file:type_name -> unum.v1.LostFile
-	250, // 56: unum.v1.LostFile.atime:type_name -> google.protobuf.Timestamp
-	250, // 57: unum.v1.LostFile.mtime:type_name -> google.protobuf.Timestamp
-	238, // 58: unum.v1.LostFile.xattrs:type_name -> unum.v1.LostFile.XattrsEntry
-	123, // 59: unum.v1.CheckResponse.fault:type_name -> unum.v1.Fault
-	124, // 60: unum.v1.CheckResponse.volume:type_name -> unum.v1.CheckedVolume
-	127, // 61: unum.v1.RoomResponse.disks:type_name -> unum.v1.Disk
-	128, // 62: unum.v1.RoomResponse.volumes:type_name -> unum.v1.VolumeRoom
-	149, // 63: unum.v1.VolumeRoom.volume:type_name -> unum.v1.Volume
-	131, // 64: unum.v1.UsageResponse.entries:type_name -> unum.v1.UsageEntry
-	133, // 65: unum.v1.FindRequest.patterns:type_name -> unum.v1.FindPattern
-	134, // 66: unum.v1.FindRequest.size:type_name -> unum.v1.FindRange
-	134, // 67: unum.v1.FindRequest.accessed:type_name -> unum.v1.FindRange
-	134, // 68: unum.v1.FindRequest.modified:type_name -> unum.v1.FindRange
-	134, // 69: unum.v1.FindRequest.changed:type_name -> unum.v1.FindRange
-	136, // 70: unum.v1.FindResponse.details:type_name -> unum.v1.FindDetails
-	137, // 71: unum.v1.FindResponse.problems:type_name -> unum.v1.FindProblem
-	250, // 72: unum.v1.Snapshot.taken:type_name -> google.protobuf.Timestamp
-	250, // 73: unum.v1.SnapshotRequest.taken:type_name -> google.protobuf.Timestamp
-	138, // 74: unum.v1.SnapshotResponse.snapshot:type_name -> unum.v1.Snapshot
-	138, // 75: unum.v1.ListSnapshotsResponse.snapshots:type_name -> unum.v1.Snapshot
-	250, // 76: unum.v1.Volume.created:type_name -> google.protobuf.Timestamp
-	150, // 77: unum.v1.Volume.stripes:type_name -> unum.v1.Stripes
-	149, // 78: unum.v1.ListVolumesResponse.volumes:type_name -> unum.v1.Volume
-	155, // 79: unum.v1.SetVolumeRequest.users:type_name -> unum.v1.UserQuotas
-	239, // 80: unum.v1.UserQuotas.list:type_name -> unum.v1.UserQuotas.Exception
-	149, // 81: unum.v1.QuotaResponse.volume:type_name -> unum.v1.Volume
-	158, // 82: unum.v1.QuotaResponse.users:type_name -> unum.v1.UserUsage
-	149, // 83: unum.v1.SetVolumeResponse.volume:type_name -> unum.v1.Volume
-	149, // 84: unum.v1.CreateVolumeResponse.volume:type_name -> unum.v1.Volume
-	240, // 85: unum.v1.Amount.resources:type_name -> unum.v1.Amount.ResourcesEntry
+	251, // 30: unum.v1.MigrateResponse.freeze:type_name -> google.protobuf.Duration
+	251, // 31: unum.v1.MigrateResponse.total:type_name -> google.protobuf.Duration
+	252, // 32: unum.v1.CheckpointResponse.time:type_name -> google.protobuf.Timestamp
+	251, // 33: unum.v1.CheckpointResponse.freeze:type_name -> google.protobuf.Duration
+	59,  // 34: unum.v1.WaitResponse.job:type_name -> unum.v1.Job
+	78,  // 35: unum.v1.GetResponse.key:type_name -> unum.v1.Key
+	78,  // 36: unum.v1.ListResponse.keys:type_name -> unum.v1.Key
+	89,  // 37: unum.v1.WatchResponse.events:type_name -> unum.v1.Event
+	92,  // 38: unum.v1.AuditResponse.entries:type_name -> unum.v1.AuditEntry
+	252, // 39: unum.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
+	237, // 40: unum.v1.Person.accounts:type_name -> unum.v1.Person.AccountsEntry
+	93,  // 41: unum.v1.PeopleResponse.people:type_name -> unum.v1.Person
+	238, // 42: unum.v1.PeopleResponse.local_uids:type_name -> unum.v1.PeopleResponse.LocalUidsEntry
+	239, // 43: unum.v1.PeopleResponse.local_gids:type_name -> unum.v1.PeopleResponse.LocalGidsEntry
+	98,  // 44: unum.v1.ListUsersResponse.users:type_name -> unum.v1.User
+	98,  // 45: unum.v1.PutUserRequest.user:type_name -> unum.v1.User
+	251, // 46: unum.v1.InviteRequest.lifetime:type_name -> google.protobuf.Duration
+	251, // 47: unum.v1.BeginLoginResponse.interval:type_name -> google.protobuf.Duration
+	98,  // 48: unum.v1.LoginResponse.user:type_name -> unum.v1.User
+	252, // 49: unum.v1.LoginResponse.renewable:type_name -> google.protobuf.Timestamp
+	98,  // 50: unum.v1.WhoamiResponse.user:type_name -> unum.v1.User
+	252, // 51: unum.v1.WhoamiResponse.expires:type_name -> google.protobuf.Timestamp
+	117, // 52: unum.v1.ListLostResponse.rests:type_name -> unum.v1.LostRest
+	252, // 53: unum.v1.LostRest.time:type_name -> google.protobuf.Timestamp
+	252, // 54: unum.v1.LostRest.expires:type_name -> google.protobuf.Timestamp
+	120, // 55: unum.v1.ReadLostResponse.file:type_name -> unum.v1.LostFile
+	252, // 56: unum.v1.LostFile.atime:type_name -> google.protobuf.Timestamp
+	252, // 57: unum.v1.LostFile.mtime:type_name -> google.protobuf.Timestamp
+	240, // 58: unum.v1.LostFile.xattrs:type_name -> unum.v1.LostFile.XattrsEntry
+	125, // 59: unum.v1.CheckResponse.fault:type_name -> unum.v1.Fault
+	126, // 60: unum.v1.CheckResponse.volume:type_name -> unum.v1.CheckedVolume
+	129, // 61: unum.v1.RoomResponse.disks:type_name -> unum.v1.Disk
+	130, // 62: unum.v1.RoomResponse.volumes:type_name -> unum.v1.VolumeRoom
+	151, // 63: unum.v1.VolumeRoom.volume:type_name -> unum.v1.Volume
+	133, // 64: unum.v1.UsageResponse.entries:type_name -> unum.v1.UsageEntry
+	135, // 65: unum.v1.FindRequest.patterns:type_name -> unum.v1.FindPattern
+	136, // 66: unum.v1.FindRequest.size:type_name -> unum.v1.FindRange
+	136, // 67: unum.v1.FindRequest.accessed:type_name -> unum.v1.FindRange
+	136, // 68: unum.v1.FindRequest.modified:type_name -> unum.v1.FindRange
+	136, // 69: unum.v1.FindRequest.changed:type_name -> unum.v1.FindRange
+	138, // 70: unum.v1.FindResponse.details:type_name -> unum.v1.FindDetails
+	139, // 71: unum.v1.FindResponse.problems:type_name -> unum.v1.FindProblem
+	252, // 72: unum.v1.Snapshot.taken:type_name -> google.protobuf.Timestamp
+	252, // 73: unum.v1.SnapshotRequest.taken:type_name -> google.protobuf.Timestamp
+	140, // 74: unum.v1.SnapshotResponse.snapshot:type_name -> unum.v1.Snapshot
+	140, // 75: unum.v1.ListSnapshotsResponse.snapshots:type_name -> unum.v1.Snapshot
+	252, // 76: unum.v1.Volume.created:type_name -> google.protobuf.Timestamp
+	152, // 77: unum.v1.Volume.stripes:type_name -> unum.v1.Stripes
+	151, // 78: unum.v1.ListVolumesResponse.volumes:type_name -> unum.v1.Volume
+	157, // 79: unum.v1.SetVolumeRequest.users:type_name -> unum.v1.UserQuotas
+	241, // 80: unum.v1.UserQuotas.list:type_name -> unum.v1.UserQuotas.Exception
+	151, // 81: unum.v1.QuotaResponse.volume:type_name -> unum.v1.Volume
+	160, // 82: unum.v1.QuotaResponse.users:type_name -> unum.v1.UserUsage
+	151, // 83: unum.v1.SetVolumeResponse.volume:type_name -> unum.v1.Volume
+	151, // 84: unum.v1.CreateVolumeResponse.volume:type_name -> unum.v1.Volume
+	242, // 85: unum.v1.Amount.resources:type_name -> unum.v1.Amount.ResourcesEntry
 	3,   // 86: unum.v1.Dependency.condition:type_name -> unum.v1.Dependency.Condition
-	249, // 87: unum.v1.Dependency.delay:type_name -> google.protobuf.Duration
-	163, // 88: unum.v1.Layout.each:type_name -> unum.v1.Amount
-	168, // 89: unum.v1.SubmitRequest.rlimits:type_name -> unum.v1.ResourceLimit
-	241, // 90: unum.v1.SubmitRequest.tags:type_name -> unum.v1.SubmitRequest.TagsEntry
-	163, // 91: unum.v1.SubmitRequest.each:type_name -> unum.v1.Amount
-	249, // 92: unum.v1.SubmitRequest.time:type_name -> google.protobuf.Duration
-	242, // 93: unum.v1.SubmitRequest.labels:type_name -> unum.v1.SubmitRequest.LabelsEntry
-	166, // 94: unum.v1.SubmitRequest.layouts:type_name -> unum.v1.Layout
-	163, // 95: unum.v1.SubmitRequest.split_each:type_name -> unum.v1.Amount
-	243, // 96: unum.v1.SubmitRequest.licenses:type_name -> unum.v1.SubmitRequest.LicensesEntry
-	164, // 97: unum.v1.SubmitRequest.array:type_name -> unum.v1.IndexRange
-	165, // 98: unum.v1.SubmitRequest.after:type_name -> unum.v1.Dependency
-	250, // 99: unum.v1.SubmitRequest.begin:type_name -> google.protobuf.Timestamp
-	250, // 100: unum.v1.SubmitRequest.deadline:type_name -> google.protobuf.Timestamp
-	249, // 101: unum.v1.SubmitRequest.checkpoint_every:type_name -> google.protobuf.Duration
-	249, // 102: unum.v1.SubmitRequest.signal_before:type_name -> google.protobuf.Duration
-	249, // 103: unum.v1.SubmitRequest.patience:type_name -> google.protobuf.Duration
-	167, // 104: unum.v1.SubmitRequest.mail:type_name -> unum.v1.Mail
-	250, // 105: unum.v1.ListQueueRequest.since:type_name -> google.protobuf.Timestamp
-	173, // 106: unum.v1.ListQueueResponse.entries:type_name -> unum.v1.QueueEntry
-	164, // 107: unum.v1.QueueEntry.indexes:type_name -> unum.v1.IndexRange
+	251, // 87: unum.v1.Dependency.delay:type_name -> google.protobuf.Duration
+	165, // 88: unum.v1.Layout.each:type_name -> unum.v1.Amount
+	170, // 89: unum.v1.SubmitRequest.rlimits:type_name -> unum.v1.ResourceLimit
+	243, // 90: unum.v1.SubmitRequest.tags:type_name -> unum.v1.SubmitRequest.TagsEntry
+	165, // 91: unum.v1.SubmitRequest.each:type_name -> unum.v1.Amount
+	251, // 92: unum.v1.SubmitRequest.time:type_name -> google.protobuf.Duration
+	244, // 93: unum.v1.SubmitRequest.labels:type_name -> unum.v1.SubmitRequest.LabelsEntry
+	168, // 94: unum.v1.SubmitRequest.layouts:type_name -> unum.v1.Layout
+	165, // 95: unum.v1.SubmitRequest.split_each:type_name -> unum.v1.Amount
+	245, // 96: unum.v1.SubmitRequest.licenses:type_name -> unum.v1.SubmitRequest.LicensesEntry
+	166, // 97: unum.v1.SubmitRequest.array:type_name -> unum.v1.IndexRange
+	167, // 98: unum.v1.SubmitRequest.after:type_name -> unum.v1.Dependency
+	252, // 99: unum.v1.SubmitRequest.begin:type_name -> google.protobuf.Timestamp
+	252, // 100: unum.v1.SubmitRequest.deadline:type_name -> google.protobuf.Timestamp
+	251, // 101: unum.v1.SubmitRequest.checkpoint_every:type_name -> google.protobuf.Duration
+	251, // 102: unum.v1.SubmitRequest.signal_before:type_name -> google.protobuf.Duration
+	251, // 103: unum.v1.SubmitRequest.patience:type_name -> google.protobuf.Duration
+	169, // 104: unum.v1.SubmitRequest.mail:type_name -> unum.v1.Mail
+	252, // 105: unum.v1.ListQueueRequest.since:type_name -> google.protobuf.Timestamp
+	175, // 106: unum.v1.ListQueueResponse.entries:type_name -> unum.v1.QueueEntry
+	166, // 107: unum.v1.QueueEntry.indexes:type_name -> unum.v1.IndexRange
 	4,   // 108: unum.v1.QueueEntry.state:type_name -> unum.v1.QueueEntry.State
-	244, // 109: unum.v1.QueueEntry.tags:type_name -> unum.v1.QueueEntry.TagsEntry
-	163, // 110: unum.v1.QueueEntry.each:type_name -> unum.v1.Amount
-	249, // 111: unum.v1.QueueEntry.time_limit:type_name -> google.protobuf.Duration
-	165, // 112: unum.v1.QueueEntry.after:type_name -> unum.v1.Dependency
-	250, // 113: unum.v1.QueueEntry.deadline:type_name -> google.protobuf.Timestamp
-	250, // 114: unum.v1.QueueEntry.begin:type_name -> google.protobuf.Timestamp
-	245, // 115: unum.v1.QueueEntry.licenses:type_name -> unum.v1.QueueEntry.LicensesEntry
-	167, // 116: unum.v1.QueueEntry.mail:type_name -> unum.v1.Mail
-	175, // 117: unum.v1.QueueEntry.steps:type_name -> unum.v1.Step
-	250, // 118: unum.v1.QueueEntry.submitted:type_name -> google.protobuf.Timestamp
-	250, // 119: unum.v1.QueueEntry.start:type_name -> google.protobuf.Timestamp
-	250, // 120: unum.v1.QueueEntry.end:type_name -> google.protobuf.Timestamp
-	249, // 121: unum.v1.QueueEntry.elapsed:type_name -> google.protobuf.Duration
-	249, // 122: unum.v1.QueueEntry.cpu:type_name -> google.protobuf.Duration
-	174, // 123: unum.v1.QueueEntry.migrations:type_name -> unum.v1.Migration
-	250, // 124: unum.v1.Migration.time:type_name -> google.protobuf.Timestamp
+	246, // 109: unum.v1.QueueEntry.tags:type_name -> unum.v1.QueueEntry.TagsEntry
+	165, // 110: unum.v1.QueueEntry.each:type_name -> unum.v1.Amount
+	251, // 111: unum.v1.QueueEntry.time_limit:type_name -> google.protobuf.Duration
+	167, // 112: unum.v1.QueueEntry.after:type_name -> unum.v1.Dependency
+	252, // 113: unum.v1.QueueEntry.deadline:type_name -> google.protobuf.Timestamp
+	252, // 114: unum.v1.QueueEntry.begin:type_name -> google.protobuf.Timestamp
+	247, // 115: unum.v1.QueueEntry.licenses:type_name -> unum.v1.QueueEntry.LicensesEntry
+	169, // 116: unum.v1.QueueEntry.mail:type_name -> unum.v1.Mail
+	177, // 117: unum.v1.QueueEntry.steps:type_name -> unum.v1.Step
+	252, // 118: unum.v1.QueueEntry.submitted:type_name -> google.protobuf.Timestamp
+	252, // 119: unum.v1.QueueEntry.start:type_name -> google.protobuf.Timestamp
+	252, // 120: unum.v1.QueueEntry.end:type_name -> google.protobuf.Timestamp
+	251, // 121: unum.v1.QueueEntry.elapsed:type_name -> google.protobuf.Duration
+	251, // 122: unum.v1.QueueEntry.cpu:type_name -> google.protobuf.Duration
+	176, // 123: unum.v1.QueueEntry.migrations:type_name -> unum.v1.Migration
+	252, // 124: unum.v1.Migration.time:type_name -> google.protobuf.Timestamp
 	5,   // 125: unum.v1.Step.state:type_name -> unum.v1.Step.State
-	250, // 126: unum.v1.Step.start:type_name -> google.protobuf.Timestamp
-	250, // 127: unum.v1.Step.end:type_name -> google.protobuf.Timestamp
-	249, // 128: unum.v1.Step.cpu:type_name -> google.protobuf.Duration
-	246, // 129: unum.v1.UpdateJobRequest.tags:type_name -> unum.v1.UpdateJobRequest.TagsEntry
-	249, // 130: unum.v1.UpdateJobRequest.time:type_name -> google.protobuf.Duration
-	167, // 131: unum.v1.UpdateJobRequest.mail:type_name -> unum.v1.Mail
-	250, // 132: unum.v1.UpdateJobRequest.begin:type_name -> google.protobuf.Timestamp
-	247, // 133: unum.v1.UpdateJobRequest.dependencies:type_name -> unum.v1.UpdateJobRequest.Dependencies
-	249, // 134: unum.v1.Partition.max_time:type_name -> google.protobuf.Duration
-	249, // 135: unum.v1.Partition.default_time:type_name -> google.protobuf.Duration
-	250, // 136: unum.v1.Reservation.start:type_name -> google.protobuf.Timestamp
-	250, // 137: unum.v1.Reservation.end:type_name -> google.protobuf.Timestamp
-	178, // 138: unum.v1.SiteResponse.partitions:type_name -> unum.v1.Partition
-	179, // 139: unum.v1.SiteResponse.licenses:type_name -> unum.v1.License
-	180, // 140: unum.v1.SiteResponse.reservations:type_name -> unum.v1.Reservation
+	252, // 126: unum.v1.Step.start:type_name -> google.protobuf.Timestamp
+	252, // 127: unum.v1.Step.end:type_name -> google.protobuf.Timestamp
+	251, // 128: unum.v1.Step.cpu:type_name -> google.protobuf.Duration
+	248, // 129: unum.v1.UpdateJobRequest.tags:type_name -> unum.v1.UpdateJobRequest.TagsEntry
+	251, // 130: unum.v1.UpdateJobRequest.time:type_name -> google.protobuf.Duration
+	169, // 131: unum.v1.UpdateJobRequest.mail:type_name -> unum.v1.Mail
+	252, // 132: unum.v1.UpdateJobRequest.begin:type_name -> google.protobuf.Timestamp
+	249, // 133: unum.v1.UpdateJobRequest.dependencies:type_name -> unum.v1.UpdateJobRequest.Dependencies
+	251, // 134: unum.v1.Partition.max_time:type_name -> google.protobuf.Duration
+	251, // 135: unum.v1.Partition.default_time:type_name -> google.protobuf.Duration
+	252, // 136: unum.v1.Reservation.start:type_name -> google.protobuf.Timestamp
+	252, // 137: unum.v1.Reservation.end:type_name -> google.protobuf.Timestamp
+	180, // 138: unum.v1.SiteResponse.partitions:type_name -> unum.v1.Partition
+	181, // 139: unum.v1.SiteResponse.licenses:type_name -> unum.v1.License
+	182, // 140: unum.v1.SiteResponse.reservations:type_name -> unum.v1.Reservation
 	6,   // 141: unum.v1.ChangeSiteRequest.op:type_name -> unum.v1.ChangeSiteRequest.Op
-	178, // 142: unum.v1.ChangeSiteRequest.partition:type_name -> unum.v1.Partition
-	179, // 143: unum.v1.ChangeSiteRequest.license:type_name -> unum.v1.License
-	180, // 144: unum.v1.ChangeSiteRequest.reservation:type_name -> unum.v1.Reservation
+	180, // 142: unum.v1.ChangeSiteRequest.partition:type_name -> unum.v1.Partition
+	181, // 143: unum.v1.ChangeSiteRequest.license:type_name -> unum.v1.License
+	182, // 144: unum.v1.ChangeSiteRequest.reservation:type_name -> unum.v1.Reservation
 	7,   // 145: unum.v1.ChangeQueueRequest.op:type_name -> unum.v1.ChangeQueueRequest.Op
-	164, // 146: unum.v1.ChangeQueueRequest.indexes:type_name -> unum.v1.IndexRange
-	189, // 147: unum.v1.QueueNodesResponse.nodes:type_name -> unum.v1.QueueNode
-	163, // 148: unum.v1.QueueNode.capacity:type_name -> unum.v1.Amount
-	163, // 149: unum.v1.QueueNode.allocated:type_name -> unum.v1.Amount
-	248, // 150: unum.v1.QueueNode.labels:type_name -> unum.v1.QueueNode.LabelsEntry
-	192, // 151: unum.v1.UserLimitsResponse.limits:type_name -> unum.v1.UserLimit
-	193, // 152: unum.v1.UserLimit.limit:type_name -> unum.v1.Holding
-	193, // 153: unum.v1.UserLimit.held:type_name -> unum.v1.Holding
-	163, // 154: unum.v1.Holding.amount:type_name -> unum.v1.Amount
-	250, // 155: unum.v1.AccountsRequest.since:type_name -> google.protobuf.Timestamp
-	250, // 156: unum.v1.AccountsRequest.until:type_name -> google.protobuf.Timestamp
-	196, // 157: unum.v1.AccountsResponse.accounts:type_name -> unum.v1.Account
-	250, // 158: unum.v1.Account.hour:type_name -> google.protobuf.Timestamp
-	250, // 159: unum.v1.Share.created:type_name -> google.protobuf.Timestamp
-	198, // 160: unum.v1.Share.servers:type_name -> unum.v1.ShareServer
-	197, // 161: unum.v1.AddShareRequest.share:type_name -> unum.v1.Share
-	197, // 162: unum.v1.AddShareResponse.share:type_name -> unum.v1.Share
-	197, // 163: unum.v1.SetShareRequest.share:type_name -> unum.v1.Share
-	197, // 164: unum.v1.SetShareResponse.share:type_name -> unum.v1.Share
-	197, // 165: unum.v1.ListSharesResponse.shares:type_name -> unum.v1.Share
-	250, // 166: unum.v1.AccessKey.created:type_name -> google.protobuf.Timestamp
-	250, // 167: unum.v1.AccessKey.expires:type_name -> google.protobuf.Timestamp
-	249, // 168: unum.v1.CreateAccessKeyRequest.lifetime:type_name -> google.protobuf.Duration
-	207, // 169: unum.v1.CreateAccessKeyResponse.key:type_name -> unum.v1.AccessKey
-	207, // 170: unum.v1.ListAccessKeysResponse.keys:type_name -> unum.v1.AccessKey
-	250, // 171: unum.v1.ConsoleLoginResponse.expires:type_name -> google.protobuf.Timestamp
-	222, // 172: unum.v1.OfflineVolumesResponse.volumes:type_name -> unum.v1.OfflineVolume
-	231, // 173: unum.v1.KeptPath.problems:type_name -> unum.v1.MissingPath
-	250, // 174: unum.v1.Conflict.time:type_name -> google.protobuf.Timestamp
-	165, // 175: unum.v1.UpdateJobRequest.Dependencies.after:type_name -> unum.v1.Dependency
-	36,  // 176: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
-	43,  // 177: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
-	45,  // 178: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
-	47,  // 179: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
-	50,  // 180: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
-	52,  // 181: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
-	54,  // 182: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
+	166, // 146: unum.v1.ChangeQueueRequest.indexes:type_name -> unum.v1.IndexRange
+	191, // 147: unum.v1.QueueNodesResponse.nodes:type_name -> unum.v1.QueueNode
+	165, // 148: unum.v1.QueueNode.capacity:type_name -> unum.v1.Amount
+	165, // 149: unum.v1.QueueNode.allocated:type_name -> unum.v1.Amount
+	250, // 150: unum.v1.QueueNode.labels:type_name -> unum.v1.QueueNode.LabelsEntry
+	194, // 151: unum.v1.UserLimitsResponse.limits:type_name -> unum.v1.UserLimit
+	195, // 152: unum.v1.UserLimit.limit:type_name -> unum.v1.Holding
+	195, // 153: unum.v1.UserLimit.held:type_name -> unum.v1.Holding
+	165, // 154: unum.v1.Holding.amount:type_name -> unum.v1.Amount
+	252, // 155: unum.v1.AccountsRequest.since:type_name -> google.protobuf.Timestamp
+	252, // 156: unum.v1.AccountsRequest.until:type_name -> google.protobuf.Timestamp
+	198, // 157: unum.v1.AccountsResponse.accounts:type_name -> unum.v1.Account
+	252, // 158: unum.v1.Account.hour:type_name -> google.protobuf.Timestamp
+	252, // 159: unum.v1.Share.created:type_name -> google.protobuf.Timestamp
+	200, // 160: unum.v1.Share.servers:type_name -> unum.v1.ShareServer
+	199, // 161: unum.v1.AddShareRequest.share:type_name -> unum.v1.Share
+	199, // 162: unum.v1.AddShareResponse.share:type_name -> unum.v1.Share
+	199, // 163: unum.v1.SetShareRequest.share:type_name -> unum.v1.Share
+	199, // 164: unum.v1.SetShareResponse.share:type_name -> unum.v1.Share
+	199, // 165: unum.v1.ListSharesResponse.shares:type_name -> unum.v1.Share
+	252, // 166: unum.v1.AccessKey.created:type_name -> google.protobuf.Timestamp
+	252, // 167: unum.v1.AccessKey.expires:type_name -> google.protobuf.Timestamp
+	251, // 168: unum.v1.CreateAccessKeyRequest.lifetime:type_name -> google.protobuf.Duration
+	209, // 169: unum.v1.CreateAccessKeyResponse.key:type_name -> unum.v1.AccessKey
+	209, // 170: unum.v1.ListAccessKeysResponse.keys:type_name -> unum.v1.AccessKey
+	252, // 171: unum.v1.ConsoleLoginResponse.expires:type_name -> google.protobuf.Timestamp
+	224, // 172: unum.v1.OfflineVolumesResponse.volumes:type_name -> unum.v1.OfflineVolume
+	233, // 173: unum.v1.KeptPath.problems:type_name -> unum.v1.MissingPath
+	252, // 174: unum.v1.Conflict.time:type_name -> google.protobuf.Timestamp
+	167, // 175: unum.v1.UpdateJobRequest.Dependencies.after:type_name -> unum.v1.Dependency
+	38,  // 176: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
+	45,  // 177: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
+	47,  // 178: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
+	49,  // 179: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
+	52,  // 180: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
+	54,  // 181: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
+	56,  // 182: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
 	17,  // 183: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
 	19,  // 184: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
-	20,  // 185: unum.v1.Node.Recover:input_type -> unum.v1.RecoverRequest
-	23,  // 186: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
-	25,  // 187: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
-	27,  // 188: unum.v1.Node.StopCluster:input_type -> unum.v1.StopClusterRequest
-	29,  // 189: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
-	31,  // 190: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
-	34,  // 191: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
-	9,   // 192: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
-	11,  // 193: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
-	13,  // 194: unum.v1.Node.Maintain:input_type -> unum.v1.MaintainRequest
-	15,  // 195: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
-	58,  // 196: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
-	60,  // 197: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
-	68,  // 198: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
-	70,  // 199: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
-	72,  // 200: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
-	74,  // 201: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
-	62,  // 202: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
-	64,  // 203: unum.v1.Jobs.Checkpoint:input_type -> unum.v1.CheckpointRequest
-	64,  // 204: unum.v1.Jobs.ShowCheckpoint:input_type -> unum.v1.CheckpointRequest
-	66,  // 205: unum.v1.Jobs.Restore:input_type -> unum.v1.RestoreRequest
-	77,  // 206: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
-	79,  // 207: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
-	81,  // 208: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
-	83,  // 209: unum.v1.Record.List:input_type -> unum.v1.ListRequest
-	85,  // 210: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
-	88,  // 211: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
-	97,  // 212: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
-	99,  // 213: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
-	101, // 214: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
-	103, // 215: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
-	105, // 216: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
-	106, // 217: unum.v1.Users.BeginLogin:input_type -> unum.v1.BeginLoginRequest
-	109, // 218: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
-	111, // 219: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
-	92,  // 220: unum.v1.Users.People:input_type -> unum.v1.PeopleRequest
-	94,  // 221: unum.v1.Users.Map:input_type -> unum.v1.MapUserRequest
-	113, // 222: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
-	116, // 223: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
-	119, // 224: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
-	151, // 225: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
-	153, // 226: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
-	161, // 227: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
-	154, // 228: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
-	156, // 229: unum.v1.Volumes.Quota:input_type -> unum.v1.QuotaRequest
-	139, // 230: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
-	141, // 231: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
-	143, // 232: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
-	121, // 233: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
-	125, // 234: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
-	129, // 235: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
-	132, // 236: unum.v1.Volumes.Find:input_type -> unum.v1.FindRequest
-	145, // 237: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
-	147, // 238: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
-	169, // 239: unum.v1.Queue.Submit:input_type -> unum.v1.SubmitRequest
-	171, // 240: unum.v1.Queue.List:input_type -> unum.v1.ListQueueRequest
-	185, // 241: unum.v1.Queue.Change:input_type -> unum.v1.ChangeQueueRequest
-	187, // 242: unum.v1.Queue.Nodes:input_type -> unum.v1.QueueNodesRequest
-	194, // 243: unum.v1.Queue.Accounts:input_type -> unum.v1.AccountsRequest
-	190, // 244: unum.v1.Queue.UserLimits:input_type -> unum.v1.UserLimitsRequest
-	176, // 245: unum.v1.Queue.Update:input_type -> unum.v1.UpdateJobRequest
-	181, // 246: unum.v1.Queue.Site:input_type -> unum.v1.SiteRequest
-	183, // 247: unum.v1.Queue.ChangeSite:input_type -> unum.v1.ChangeSiteRequest
-	199, // 248: unum.v1.Shares.Add:input_type -> unum.v1.AddShareRequest
-	201, // 249: unum.v1.Shares.Set:input_type -> unum.v1.SetShareRequest
-	203, // 250: unum.v1.Shares.List:input_type -> unum.v1.ListSharesRequest
-	205, // 251: unum.v1.Shares.Remove:input_type -> unum.v1.RemoveShareRequest
-	208, // 252: unum.v1.Shares.CreateKey:input_type -> unum.v1.CreateAccessKeyRequest
-	210, // 253: unum.v1.Shares.ListKeys:input_type -> unum.v1.ListAccessKeysRequest
-	212, // 254: unum.v1.Shares.RevokeKey:input_type -> unum.v1.RevokeAccessKeyRequest
-	214, // 255: unum.v1.Shares.Certificate:input_type -> unum.v1.ShareCertificateRequest
-	216, // 256: unum.v1.Console.Login:input_type -> unum.v1.ConsoleLoginRequest
-	218, // 257: unum.v1.Offline.Volumes:input_type -> unum.v1.OfflineRequest
-	218, // 258: unum.v1.Offline.Changes:input_type -> unum.v1.OfflineRequest
-	218, // 259: unum.v1.Offline.Sync:input_type -> unum.v1.OfflineRequest
-	218, // 260: unum.v1.Offline.Export:input_type -> unum.v1.OfflineRequest
-	224, // 261: unum.v1.Offline.Discard:input_type -> unum.v1.DiscardRequest
-	225, // 262: unum.v1.Offline.Keep:input_type -> unum.v1.KeepRequest
-	218, // 263: unum.v1.Offline.KeepOpened:input_type -> unum.v1.OfflineRequest
-	227, // 264: unum.v1.Offline.Unkeep:input_type -> unum.v1.UnkeepRequest
-	229, // 265: unum.v1.Offline.Hoard:input_type -> unum.v1.HoardRequest
-	218, // 266: unum.v1.Offline.Conflicts:input_type -> unum.v1.OfflineRequest
-	232, // 267: unum.v1.Offline.Base:input_type -> unum.v1.ConflictRequest
-	232, // 268: unum.v1.Offline.Resolved:input_type -> unum.v1.ConflictRequest
-	37,  // 269: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
-	44,  // 270: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
-	46,  // 271: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
-	48,  // 272: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
-	51,  // 273: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
-	53,  // 274: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
-	55,  // 275: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
-	18,  // 276: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
-	22,  // 277: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
-	21,  // 278: unum.v1.Node.Recover:output_type -> unum.v1.RecoverResponse
-	24,  // 279: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
-	26,  // 280: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
-	28,  // 281: unum.v1.Node.StopCluster:output_type -> unum.v1.StopClusterResponse
-	30,  // 282: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
-	32,  // 283: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
-	35,  // 284: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
-	10,  // 285: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
-	12,  // 286: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
-	14,  // 287: unum.v1.Node.Maintain:output_type -> unum.v1.MaintainResponse
-	16,  // 288: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
-	59,  // 289: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
-	61,  // 290: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
-	69,  // 291: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
-	71,  // 292: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
-	73,  // 293: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
-	75,  // 294: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
-	63,  // 295: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
-	65,  // 296: unum.v1.Jobs.Checkpoint:output_type -> unum.v1.CheckpointResponse
-	65,  // 297: unum.v1.Jobs.ShowCheckpoint:output_type -> unum.v1.CheckpointResponse
-	67,  // 298: unum.v1.Jobs.Restore:output_type -> unum.v1.RestoreResponse
-	78,  // 299: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
-	80,  // 300: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
-	82,  // 301: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
-	84,  // 302: unum.v1.Record.List:output_type -> unum.v1.ListResponse
-	86,  // 303: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
-	89,  // 304: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
-	98,  // 305: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
-	100, // 306: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
-	102, // 307: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
-	104, // 308: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
-	108, // 309: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
-	107, // 310: unum.v1.Users.BeginLogin:output_type -> unum.v1.BeginLoginResponse
-	110, // 311: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
-	112, // 312: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
-	93,  // 313: unum.v1.Users.People:output_type -> unum.v1.PeopleResponse
-	95,  // 314: unum.v1.Users.Map:output_type -> unum.v1.MapUserResponse
-	114, // 315: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
-	117, // 316: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
-	120, // 317: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
-	152, // 318: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
-	160, // 319: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
-	162, // 320: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
-	159, // 321: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
-	157, // 322: unum.v1.Volumes.Quota:output_type -> unum.v1.QuotaResponse
-	140, // 323: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
-	142, // 324: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
-	144, // 325: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
-	122, // 326: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
-	126, // 327: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
-	130, // 328: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
-	135, // 329: unum.v1.Volumes.Find:output_type -> unum.v1.FindResponse
-	146, // 330: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
-	148, // 331: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
-	170, // 332: unum.v1.Queue.Submit:output_type -> unum.v1.SubmitResponse
-	172, // 333: unum.v1.Queue.List:output_type -> unum.v1.ListQueueResponse
-	186, // 334: unum.v1.Queue.Change:output_type -> unum.v1.ChangeQueueResponse
-	188, // 335: unum.v1.Queue.Nodes:output_type -> unum.v1.QueueNodesResponse
-	195, // 336: unum.v1.Queue.Accounts:output_type -> unum.v1.AccountsResponse
-	191, // 337: unum.v1.Queue.UserLimits:output_type -> unum.v1.UserLimitsResponse
-	177, // 338: unum.v1.Queue.Update:output_type -> unum.v1.UpdateJobResponse
-	182, // 339: unum.v1.Queue.Site:output_type -> unum.v1.SiteResponse
-	184, // 340: unum.v1.Queue.ChangeSite:output_type -> unum.v1.ChangeSiteResponse
-	200, // 341: unum.v1.Shares.Add:output_type -> unum.v1.AddShareResponse
-	202, // 342: unum.v1.Shares.Set:output_type -> unum.v1.SetShareResponse
-	204, // 343: unum.v1.Shares.List:output_type -> unum.v1.ListSharesResponse
-	206, // 344: unum.v1.Shares.Remove:output_type -> unum.v1.RemoveShareResponse
-	209, // 345: unum.v1.Shares.CreateKey:output_type -> unum.v1.CreateAccessKeyResponse
-	211, // 346: unum.v1.Shares.ListKeys:output_type -> unum.v1.ListAccessKeysResponse
-	213, // 347: unum.v1.Shares.RevokeKey:output_type -> unum.v1.RevokeAccessKeyResponse
-	215, // 348: unum.v1.Shares.Certificate:output_type -> unum.v1.ShareCertificateResponse
-	217, // 349: unum.v1.Console.Login:output_type -> unum.v1.ConsoleLoginResponse
-	221, // 350: unum.v1.Offline.Volumes:output_type -> unum.v1.OfflineVolumesResponse
-	223, // 351: unum.v1.Offline.Changes:output_type -> unum.v1.OfflineChange
-	219, // 352: unum.v1.Offline.Sync:output_type -> unum.v1.OfflineResponse
-	220, // 353: unum.v1.Offline.Export:output_type -> unum.v1.OfflineData
-	219, // 354: unum.v1.Offline.Discard:output_type -> unum.v1.OfflineResponse
-	219, // 355: unum.v1.Offline.Keep:output_type -> unum.v1.OfflineResponse
-	226, // 356: unum.v1.Offline.KeepOpened:output_type -> unum.v1.KeepOpenedResponse
-	228, // 357: unum.v1.Offline.Unkeep:output_type -> unum.v1.UnkeepResponse
-	230, // 358: unum.v1.Offline.Hoard:output_type -> unum.v1.KeptPath
-	233, // 359: unum.v1.Offline.Conflicts:output_type -> unum.v1.Conflict
-	220, // 360: unum.v1.Offline.Base:output_type -> unum.v1.OfflineData
-	219, // 361: unum.v1.Offline.Resolved:output_type -> unum.v1.OfflineResponse
-	269, // [269:362] is the sub-list for method output_type
-	176, // [176:269] is the sub-list for method input_type
+	23,  // 185: unum.v1.Node.Fence:input_type -> unum.v1.FenceRequest
+	20,  // 186: unum.v1.Node.Recover:input_type -> unum.v1.RecoverRequest
+	25,  // 187: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
+	27,  // 188: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
+	29,  // 189: unum.v1.Node.StopCluster:input_type -> unum.v1.StopClusterRequest
+	31,  // 190: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
+	33,  // 191: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
+	36,  // 192: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
+	9,   // 193: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
+	11,  // 194: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
+	13,  // 195: unum.v1.Node.Maintain:input_type -> unum.v1.MaintainRequest
+	15,  // 196: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
+	60,  // 197: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
+	62,  // 198: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
+	70,  // 199: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
+	72,  // 200: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
+	74,  // 201: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
+	76,  // 202: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
+	64,  // 203: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
+	66,  // 204: unum.v1.Jobs.Checkpoint:input_type -> unum.v1.CheckpointRequest
+	66,  // 205: unum.v1.Jobs.ShowCheckpoint:input_type -> unum.v1.CheckpointRequest
+	68,  // 206: unum.v1.Jobs.Restore:input_type -> unum.v1.RestoreRequest
+	79,  // 207: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
+	81,  // 208: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
+	83,  // 209: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
+	85,  // 210: unum.v1.Record.List:input_type -> unum.v1.ListRequest
+	87,  // 211: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
+	90,  // 212: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
+	99,  // 213: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
+	101, // 214: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
+	103, // 215: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
+	105, // 216: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
+	107, // 217: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
+	108, // 218: unum.v1.Users.BeginLogin:input_type -> unum.v1.BeginLoginRequest
+	111, // 219: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
+	113, // 220: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
+	94,  // 221: unum.v1.Users.People:input_type -> unum.v1.PeopleRequest
+	96,  // 222: unum.v1.Users.Map:input_type -> unum.v1.MapUserRequest
+	115, // 223: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
+	118, // 224: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
+	121, // 225: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
+	153, // 226: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
+	155, // 227: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
+	163, // 228: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
+	156, // 229: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
+	158, // 230: unum.v1.Volumes.Quota:input_type -> unum.v1.QuotaRequest
+	141, // 231: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
+	143, // 232: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
+	145, // 233: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
+	123, // 234: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
+	127, // 235: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
+	131, // 236: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
+	134, // 237: unum.v1.Volumes.Find:input_type -> unum.v1.FindRequest
+	147, // 238: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
+	149, // 239: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
+	171, // 240: unum.v1.Queue.Submit:input_type -> unum.v1.SubmitRequest
+	173, // 241: unum.v1.Queue.List:input_type -> unum.v1.ListQueueRequest
+	187, // 242: unum.v1.Queue.Change:input_type -> unum.v1.ChangeQueueRequest
+	189, // 243: unum.v1.Queue.Nodes:input_type -> unum.v1.QueueNodesRequest
+	196, // 244: unum.v1.Queue.Accounts:input_type -> unum.v1.AccountsRequest
+	192, // 245: unum.v1.Queue.UserLimits:input_type -> unum.v1.UserLimitsRequest
+	178, // 246: unum.v1.Queue.Update:input_type -> unum.v1.UpdateJobRequest
+	183, // 247: unum.v1.Queue.Site:input_type -> unum.v1.SiteRequest
+	185, // 248: unum.v1.Queue.ChangeSite:input_type -> unum.v1.ChangeSiteRequest
+	201, // 249: unum.v1.Shares.Add:input_type -> unum.v1.AddShareRequest
+	203, // 250: unum.v1.Shares.Set:input_type -> unum.v1.SetShareRequest
+	205, // 251: unum.v1.Shares.List:input_type -> unum.v1.ListSharesRequest
+	207, // 252: unum.v1.Shares.Remove:input_type -> unum.v1.RemoveShareRequest
+	210, // 253: unum.v1.Shares.CreateKey:input_type -> unum.v1.CreateAccessKeyRequest
+	212, // 254: unum.v1.Shares.ListKeys:input_type -> unum.v1.ListAccessKeysRequest
+	214, // 255: unum.v1.Shares.RevokeKey:input_type -> unum.v1.RevokeAccessKeyRequest
+	216, // 256: unum.v1.Shares.Certificate:input_type -> unum.v1.ShareCertificateRequest
+	218, // 257: unum.v1.Console.Login:input_type -> unum.v1.ConsoleLoginRequest
+	220, // 258: unum.v1.Offline.Volumes:input_type -> unum.v1.OfflineRequest
+	220, // 259: unum.v1.Offline.Changes:input_type -> unum.v1.OfflineRequest
+	220, // 260: unum.v1.Offline.Sync:input_type -> unum.v1.OfflineRequest
+	220, // 261: unum.v1.Offline.Export:input_type -> unum.v1.OfflineRequest
+	226, // 262: unum.v1.Offline.Discard:input_type -> unum.v1.DiscardRequest
+	227, // 263: unum.v1.Offline.Keep:input_type -> unum.v1.KeepRequest
+	220, // 264: unum.v1.Offline.KeepOpened:input_type -> unum.v1.OfflineRequest
+	229, // 265: unum.v1.Offline.Unkeep:input_type -> unum.v1.UnkeepRequest
+	231, // 266: unum.v1.Offline.Hoard:input_type -> unum.v1.HoardRequest
+	220, // 267: unum.v1.Offline.Conflicts:input_type -> unum.v1.OfflineRequest
+	234, // 268: unum.v1.Offline.Base:input_type -> unum.v1.ConflictRequest
+	234, // 269: unum.v1.Offline.Resolved:input_type -> unum.v1.ConflictRequest
+	39,  // 270: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
+	46,  // 271: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
+	48,  // 272: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
+	50,  // 273: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
+	53,  // 274: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
+	55,  // 275: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
+	57,  // 276: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
+	18,  // 277: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
+	22,  // 278: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
+	24,  // 279: unum.v1.Node.Fence:output_type -> unum.v1.FenceResponse
+	21,  // 280: unum.v1.Node.Recover:output_type -> unum.v1.RecoverResponse
+	26,  // 281: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
+	28,  // 282: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
+	30,  // 283: unum.v1.Node.StopCluster:output_type -> unum.v1.StopClusterResponse
+	32,  // 284: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
+	34,  // 285: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
+	37,  // 286: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
+	10,  // 287: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
+	12,  // 288: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
+	14,  // 289: unum.v1.Node.Maintain:output_type -> unum.v1.MaintainResponse
+	16,  // 290: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
+	61,  // 291: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
+	63,  // 292: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
+	71,  // 293: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
+	73,  // 294: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
+	75,  // 295: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
+	77,  // 296: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
+	65,  // 297: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
+	67,  // 298: unum.v1.Jobs.Checkpoint:output_type -> unum.v1.CheckpointResponse
+	67,  // 299: unum.v1.Jobs.ShowCheckpoint:output_type -> unum.v1.CheckpointResponse
+	69,  // 300: unum.v1.Jobs.Restore:output_type -> unum.v1.RestoreResponse
+	80,  // 301: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
+	82,  // 302: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
+	84,  // 303: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
+	86,  // 304: unum.v1.Record.List:output_type -> unum.v1.ListResponse
+	88,  // 305: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
+	91,  // 306: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
+	100, // 307: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
+	102, // 308: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
+	104, // 309: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
+	106, // 310: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
+	110, // 311: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
+	109, // 312: unum.v1.Users.BeginLogin:output_type -> unum.v1.BeginLoginResponse
+	112, // 313: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
+	114, // 314: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
+	95,  // 315: unum.v1.Users.People:output_type -> unum.v1.PeopleResponse
+	97,  // 316: unum.v1.Users.Map:output_type -> unum.v1.MapUserResponse
+	116, // 317: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
+	119, // 318: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
+	122, // 319: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
+	154, // 320: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
+	162, // 321: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
+	164, // 322: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
+	161, // 323: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
+	159, // 324: unum.v1.Volumes.Quota:output_type -> unum.v1.QuotaResponse
+	142, // 325: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
+	144, // 326: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
+	146, // 327: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
+	124, // 328: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
+	128, // 329: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
+	132, // 330: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
+	137, // 331: unum.v1.Volumes.Find:output_type -> unum.v1.FindResponse
+	148, // 332: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
+	150, // 333: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
+	172, // 334: unum.v1.Queue.Submit:output_type -> unum.v1.SubmitResponse
+	174, // 335: unum.v1.Queue.List:output_type -> unum.v1.ListQueueResponse
+	188, // 336: unum.v1.Queue.Change:output_type -> unum.v1.ChangeQueueResponse
+	190, // 337: unum.v1.Queue.Nodes:output_type -> unum.v1.QueueNodesResponse
+	197, // 338: unum.v1.Queue.Accounts:output_type -> unum.v1.AccountsResponse
+	193, // 339: unum.v1.Queue.UserLimits:output_type -> unum.v1.UserLimitsResponse
+	179, // 340: unum.v1.Queue.Update:output_type -> unum.v1.UpdateJobResponse
+	184, // 341: unum.v1.Queue.Site:output_type -> unum.v1.SiteResponse
+	186, // 342: unum.v1.Queue.ChangeSite:output_type -> unum.v1.ChangeSiteResponse
+	202, // 343: unum.v1.Shares.Add:output_type -> unum.v1.AddShareResponse
+	204, // 344: unum.v1.Shares.Set:output_type -> unum.v1.SetShareResponse
+	206, // 345: unum.v1.Shares.List:output_type -> unum.v1.ListSharesResponse
+	208, // 346: unum.v1.Shares.Remove:output_type -> unum.v1.RemoveShareResponse
+	211, // 347: unum.v1.Shares.CreateKey:output_type -> unum.v1.CreateAccessKeyResponse
+	213, // 348: unum.v1.Shares.ListKeys:output_type -> unum.v1.ListAccessKeysResponse
+	215, // 349: unum.v1.Shares.RevokeKey:output_type -> unum.v1.RevokeAccessKeyResponse
+	217, // 350: unum.v1.Shares.Certificate:output_type -> unum.v1.ShareCertificateResponse
+	219, // 351: unum.v1.Console.Login:output_type -> unum.v1.ConsoleLoginResponse
+	223, // 352: unum.v1.Offline.Volumes:output_type -> unum.v1.OfflineVolumesResponse
+	225, // 353: unum.v1.Offline.Changes:output_type -> unum.v1.OfflineChange
+	221, // 354: unum.v1.Offline.Sync:output_type -> unum.v1.OfflineResponse
+	222, // 355: unum.v1.Offline.Export:output_type -> unum.v1.OfflineData
+	221, // 356: unum.v1.Offline.Discard:output_type -> unum.v1.OfflineResponse
+	221, // 357: unum.v1.Offline.Keep:output_type -> unum.v1.OfflineResponse
+	228, // 358: unum.v1.Offline.KeepOpened:output_type -> unum.v1.KeepOpenedResponse
+	230, // 359: unum.v1.Offline.Unkeep:output_type -> unum.v1.UnkeepResponse
+	232, // 360: unum.v1.Offline.Hoard:output_type -> unum.v1.KeptPath
+	235, // 361: unum.v1.Offline.Conflicts:output_type -> unum.v1.Conflict
+	222, // 362: unum.v1.Offline.Base:output_type -> unum.v1.OfflineData
+	221, // 363: unum.v1.Offline.Resolved:output_type -> unum.v1.OfflineResponse
+	270, // [270:364] is the sub-list for method output_type
+	176, // [176:270] is the sub-list for method input_type
 	176, // [176:176] is the sub-list for extension type_name
 	176, // [176:176] is the sub-list for extension extendee
 	0,   // [0:176] is the sub-list for field type_name
@@ -17926,35 +18014,35 @@ func file_unum_proto_init() {
 	if File_unum_proto != nil {
 		return
 	}
-	file_unum_proto_msgTypes[71].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[73].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[97].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[101].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[117].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[124].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[133].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[143].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[146].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[75].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[99].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[103].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[119].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[126].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[135].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[145].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[148].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[157].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[161].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[165].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[168].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[175].OneofWrappers = []any{
+	file_unum_proto_msgTypes[150].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[159].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[163].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[167].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[170].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[177].OneofWrappers = []any{
 		(*ChangeSiteRequest_Partition)(nil),
 		(*ChangeSiteRequest_License)(nil),
 		(*ChangeSiteRequest_Reservation)(nil),
 	}
-	file_unum_proto_msgTypes[182].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[184].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[216].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[186].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[218].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_unum_proto_rawDesc), len(file_unum_proto_rawDesc)),
 			NumEnums:      8,
-			NumMessages:   241,
+			NumMessages:   243,
 			NumExtensions: 0,
 			NumServices:   10,
 		},

@@ -35,6 +35,7 @@ const (
 	Node_Config_FullMethodName      = "/unum.v1.Node/Config"
 	Node_Leave_FullMethodName       = "/unum.v1.Node/Leave"
 	Node_Remove_FullMethodName      = "/unum.v1.Node/Remove"
+	Node_Fence_FullMethodName       = "/unum.v1.Node/Fence"
 	Node_Recover_FullMethodName     = "/unum.v1.Node/Recover"
 	Node_Meet_FullMethodName        = "/unum.v1.Node/Meet"
 	Node_HandOver_FullMethodName    = "/unum.v1.Node/HandOver"
@@ -75,6 +76,8 @@ type NodeClient interface {
 	Leave(ctx context.Context, in *LeaveRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[LeaveResponse], error)
 	// Remove puts a node out that will not come back. Root only.
 	Remove(ctx context.Context, in *RemoveRequest, opts ...grpc.CallOption) (*RemoveResponse, error)
+	// Fence frees the files and locks of an unresponsive node, which loses its unflushed changes. Root only.
+	Fence(ctx context.Context, in *FenceRequest, opts ...grpc.CallOption) (*FenceResponse, error)
 	// Recover continues the cluster without nodes that are permanently lost and were its
 	// majority. It can be repeated. Root only.
 	Recover(ctx context.Context, in *RecoverRequest, opts ...grpc.CallOption) (*RecoverResponse, error)
@@ -210,6 +213,16 @@ func (c *nodeClient) Remove(ctx context.Context, in *RemoveRequest, opts ...grpc
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(RemoveResponse)
 	err := c.cc.Invoke(ctx, Node_Remove_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *nodeClient) Fence(ctx context.Context, in *FenceRequest, opts ...grpc.CallOption) (*FenceResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(FenceResponse)
+	err := c.cc.Invoke(ctx, Node_Fence_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -380,6 +393,8 @@ type NodeServer interface {
 	Leave(*LeaveRequest, grpc.ServerStreamingServer[LeaveResponse]) error
 	// Remove puts a node out that will not come back. Root only.
 	Remove(context.Context, *RemoveRequest) (*RemoveResponse, error)
+	// Fence frees the files and locks of an unresponsive node, which loses its unflushed changes. Root only.
+	Fence(context.Context, *FenceRequest) (*FenceResponse, error)
 	// Recover continues the cluster without nodes that are permanently lost and were its
 	// majority. It can be repeated. Root only.
 	Recover(context.Context, *RecoverRequest) (*RecoverResponse, error)
@@ -448,6 +463,9 @@ func (UnimplementedNodeServer) Leave(*LeaveRequest, grpc.ServerStreamingServer[L
 }
 func (UnimplementedNodeServer) Remove(context.Context, *RemoveRequest) (*RemoveResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Remove not implemented")
+}
+func (UnimplementedNodeServer) Fence(context.Context, *FenceRequest) (*FenceResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Fence not implemented")
 }
 func (UnimplementedNodeServer) Recover(context.Context, *RecoverRequest) (*RecoverResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Recover not implemented")
@@ -654,6 +672,24 @@ func _Node_Remove_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(NodeServer).Remove(ctx, req.(*RemoveRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Node_Fence_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(FenceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(NodeServer).Fence(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Node_Fence_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(NodeServer).Fence(ctx, req.(*FenceRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -873,6 +909,10 @@ var Node_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Remove",
 			Handler:    _Node_Remove_Handler,
+		},
+		{
+			MethodName: "Fence",
+			Handler:    _Node_Fence_Handler,
 		},
 		{
 			MethodName: "Recover",

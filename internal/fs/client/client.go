@@ -112,6 +112,8 @@ type Config struct {
 	SetAside func(lostfound.Rest, []lostfound.File)
 	// Evict ends the jobs that run here for other nodes and may be harmed, and returns when they have ended. It may be nil.
 	Evict func(why string)
+	// Tell shows a local user a notice. It must not block, and may be nil.
+	Tell func(uid uint32, text string)
 	// Contention counts how long programs wait for leases that other nodes hold. It may be nil.
 	Contention *waits.Counter
 
@@ -205,6 +207,7 @@ func New(config Config) *Client {
 		Opened: c.leases.reportOpen, Expired: c.recovery.dropAllPages, Lost: c.recovery.recover,
 		Changed: c.backlog.dropNumbers, Resumed: c.flusher.resumed, StoreAgain: c.flusher.storeAgain,
 		Fenced: c.recovery.enforce, MayOpen: c.recovery.mayOpen, Returned: c.recovery.reconcile, Vet: c.backlog.vet, VetCommit: c.recovery.vetCommit,
+		Replaces: cfg.authors.Replaces, Reserved: (&reservedWaits{cfg: cfg}).note,
 	})
 	return c
 }
@@ -260,6 +263,7 @@ func (c *Client) Run(ctx context.Context) error {
 	wg.Go(func() { c.sess.Run(ctx) })
 	wg.Go(func() { c.flusher.run(ctx) })
 	wg.Go(func() { c.sweeper.run(ctx, stop) })
+	wg.Go(func() { c.leases.downgradeIdle(ctx) })
 	wg.Go(func() { c.content.followRelocations(ctx) })
 	wg.Wait()
 	c.sess.AwaitRecovery()

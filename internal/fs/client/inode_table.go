@@ -10,6 +10,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/notify"
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/journal"
 	"github.com/unum-os/unum/internal/fs/meta"
@@ -23,6 +24,7 @@ import (
 type inodeTable struct {
 	cfg     *Config
 	created newFiles
+	written writeLeases
 
 	mu       sync.Mutex
 	byNumber map[ids.Inode]*inode
@@ -33,7 +35,7 @@ type inodeTable struct {
 }
 
 func newInodeTable(cfg *Config) *inodeTable {
-	return &inodeTable{cfg: cfg, created: newFiles{due: make(chan struct{}, 1), keep: keepNew},
+	return &inodeTable{cfg: cfg, created: newFiles{due: make(chan struct{}, 1), keep: keepNew}, written: writeLeases{added: notify.NewSignal()},
 		byNumber: map[ids.Inode]*inode{}, asleep: map[ids.Inode]*fusefs.Slot{}, evicted: map[ids.Inode]weak.Pointer[inode]{}}
 }
 

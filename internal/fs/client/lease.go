@@ -96,6 +96,9 @@ func (lh *leaseHolder) install(in *inode, g server.Grant, attr *meta.Attr, s ses
 	if out == inodestate.First {
 		in.restoreNames()
 	}
+	if g.Mode == server.Write {
+		lh.inodes.written.add(in.ino)
+	}
 	in.xattr.caps = g.Caps
 	if g.Bare && out != inodestate.Again { // else some may have been set here
 		in.xattr.set(nil, noXattrs)
@@ -215,6 +218,9 @@ func (lh *leaseHolder) acquire(ctx context.Context, in *inode, n need, start uin
 			in.enterEpoch(s.Epoch)
 			in.open.reported = true
 		}
+		if errs.Has(err, errs.Reserved) {
+			err = lh.pauseForReservation(ctx, in, err)
+		}
 		if n.content && lh.sess.Epoch() != start {
 			err = session.LostError()
 		}
@@ -239,6 +245,17 @@ func (lh *leaseHolder) acquire(ctx context.Context, in *inode, n need, start uin
 	return &r.Attr, true, nil
 }
 
+// pauseForReservation precedes the next request for a lease that is reserved. Other requests for the inode can ask
+// meanwhile, because one of them may be entitled to take the lease. The caller holds in.mu, which is released meanwhile.
+func (lh *leaseHolder) pauseForReservation(ctx context.Context, in *inode, why error) error {
+	in.mu.Unlock()
+	defer in.mu.Lock()
+	if !clock.Sleep(ctx, lh.sess.ReservedPause()) {
+		return opctx.Err(ctx, why.Error())
+	}
+	return nil
+}
+
 // askLease sends the inode's one outstanding lease request. It releases in.mu meanwhile.
 func (lh *leaseHolder) askLease(ctx context.Context, in *inode, q server.AcquireRequest, n need, epoch uint64) (server.AcquireReply, session.State, error) {
 	in.hold.Ask()
@@ -248,7 +265,7 @@ func (lh *leaseHolder) askLease(ctx context.Context, in *inode, q server.Acquire
 		ctx, cancel = lh.sess.WithEpoch(session.UnlessRefused(ctx, in.purging), epoch)
 		defer cancel()
 	}
-	r, s, err := session.Ask[server.AcquireReply](ctx, lh.sess, server.MethodAcquire, func(k server.Caller) any {
+	r, s, err := session.AskUnlessReserved[server.AcquireReply](ctx, lh.sess, server.MethodAcquire, func(k server.Caller) any {
 		q.Caller = k
 		return q
 	})
@@ -301,6 +318,8 @@ func (lh *leaseHolder) fill(ctx context.Context, in *inode, n need) error {
 	switch {
 	case n.content && lh.sess.Epoch() != epoch:
 		return session.LostError()
+	case errs.Has(err, errs.Reserved):
+		return lh.pauseForReservation(ctx, in, err)
 	case err != nil:
 		return err
 	case !lh.installWith(in, r.Grant, &r.Attr, r.Content, s) && in.hold.Blank() && s.Epoch == in.hold.Epoch():

@@ -23,7 +23,7 @@ func (w *world) newLeader() {
 	w.t.Cleanup(func() { w.halt(); wg.Wait() })
 }
 
-// Three nodes miss two changes of the leader. The first loses nothing, although the others use many files. The
+// Three nodes miss two changes of the leader, and outlast their reservations. The first loses nothing, although the others use many files. The
 // second loses a file that another node writes. The third stays away for longer than the patience.
 func TestSessionSurvivesMissedTakeovers(t *testing.T) {
 	testenv.Declare(t, testenv.Quick, testenv.Files)
@@ -31,7 +31,9 @@ func TestSessionSurvivesMissedTakeovers(t *testing.T) {
 	w := newWorld(t)
 	var patience atomic.Int64
 	patience.Store(int64(time.Hour))
-	w.tune = func(c *server.Config) { c.Patience = func() time.Duration { return time.Duration(patience.Load()) } }
+	w.tune = func(c *server.Config) {
+		c.Patience, c.Reservation = func() time.Duration { return time.Duration(patience.Load()) }, server.Term
+	}
 	a, b, c, d := w.client(1), w.manualClient(2), w.manualClient(3), w.client(4)
 	var many []ids.Inode
 	for i := range 2 * meta.MaxTaken {

@@ -110,6 +110,14 @@ func TestOthersGoOnWithoutTheLeader(t *testing.T) {
 		r, _, err := meta.NewView(reps[first].host.State(), reps[first].Space()).Reach()
 		return err == nil && !r.Leases.Names(ids.RootInode)
 	})
+	w.until(func() bool { // and holds it for reading
+		_, err := a.GetAttr(w.ctx, who, ids.RootInode)
+		a.Replied(vfs.OpOther, ids.RootInode)
+		root := a.inodes.get(ids.RootInode)
+		root.mu.Lock()
+		defer root.mu.Unlock()
+		return err == nil && root.holds(a.sess, server.Read)
+	})
 	before, _ := a.sess.Current()
 
 	_, term := reps[first].Leader()

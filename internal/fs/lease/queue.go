@@ -146,6 +146,7 @@ func (t *Table) drop(g *grant) {
 func (t *Table) tally(m Mode, d int) {
 	if m == Write {
 		t.n.Write += d
+		t.rewrites++
 	} else {
 		t.n.Read += d
 	}

@@ -9,8 +9,8 @@ import (
 // Reach says where a session's leases can be: it holds none outside. The leader
 // tells it to the other replicas before the leases are used, so that the next one
 // knows what need not wait for a session that is silent. So it is rough: it names
-// ranges of inode numbers, the wider the more there are, and grows seldom. A value
-// is not changed once it is made; the zero value is empty.
+// ranges of inode numbers, the wider the more there are, and grows seldom. Others may have to wait long for all within Write,
+// so that names single inodes where it can. A value is not changed once it is made; the zero value is empty.
 type Reach struct {
 	Read  Ranges `cbor:"1,keyasint"` // of leases for reading, and of open files
 	Write Ranges `cbor:"2,keyasint"`
@@ -59,6 +59,22 @@ func (r Reach) With(ino ids.Inode, m Mode, next ids.Inode) Reach {
 	return r
 }
 
+// WithExactly returns r with a write lease on ino in it, and on no other inode unless r is rough already.
+func (r Reach) WithExactly(ino ids.Inode) Reach {
+	if r.Write.Shift > 0 || r.Write.has(ino) {
+		return r.With(ino, Write, 0)
+	}
+	i, _ := slices.BinarySearch(r.Write.Parts, uint64(ino))
+	r.Write.Parts = slices.Insert(slices.Clone(r.Write.Parts), i, uint64(ino))
+	return r.Bounded()
+}
+
+// Bounded returns r with at most MaxRanges ranges of write leases, as the log needs it.
+func (r Reach) Bounded() Reach {
+	r.Write = r.Write.bounded()
+	return r
+}
+
 // Names reports whether the session may have changed names in a directory.
 func (r Reach) Names(dir ids.Inode) bool {
 	_, ok := slices.BinarySearch(r.Dirs, dir)
@@ -79,9 +95,10 @@ func (r Reach) WithDirs(dirs ...ids.Inode) Reach {
 }
 
 // Size returns how many inode numbers are within r.
-func (r Reach) Size() uint64 { return r.Read.size() + r.Write.size() }
+func (r Reach) Size() uint64 { return r.Read.Size() + r.Write.Size() }
 
-func (r Ranges) size() uint64 { return uint64(len(r.Parts)) << r.Shift }
+// Size returns how many inode numbers are within r.
+func (r Ranges) Size() uint64 { return uint64(len(r.Parts)) << r.Shift }
 
 func (r Ranges) has(ino ids.Inode) bool {
 	_, ok := slices.BinarySearch(r.Parts, uint64(ino)>>r.Shift)
@@ -94,7 +111,7 @@ func (r Ranges) with(ino, next ids.Inode) Ranges {
 	if r.has(ino) {
 		return r
 	}
-	r.Shift = max(r.Shift, minShift)
+	r = r.widened(minShift)
 	p := uint64(ino) >> r.Shift
 	i, _ := slices.BinarySearch(r.Parts, p)
 	more := []uint64{p}
@@ -104,17 +121,31 @@ func (r Ranges) with(ino, next ids.Inode) Ranges {
 	r.Parts = append(slices.Clone(r.Parts), more...)
 	slices.Sort(r.Parts)
 	r.Parts = slices.Compact(r.Parts)
+	return r.bounded()
+}
+
+func (r Ranges) bounded() Ranges {
 	for len(r.Parts) > MaxRanges {
-		r.Shift++
-		for i := range r.Parts {
-			r.Parts[i] >>= 1
-		}
-		r.Parts = slices.Compact(r.Parts)
+		r = r.widened(r.Shift + 1)
 	}
 	return r
 }
 
-// Reach returns the narrowest that holds all leases of s and what it has open.
+// widened returns r with ranges of at least 1<<shift inode numbers.
+func (r Ranges) widened(shift uint8) Ranges {
+	if shift <= r.Shift {
+		return r
+	}
+	wide := Ranges{Shift: shift}
+	for _, p := range r.Parts {
+		if p >>= shift - r.Shift; len(wide.Parts) == 0 || wide.Parts[len(wide.Parts)-1] != p {
+			wide.Parts = append(wide.Parts, p)
+		}
+	}
+	return wide
+}
+
+// Reach returns one that holds all leases of s and what it has open. It names exactly the write leases, and is not Bounded.
 func (t *Table) Reach(s ids.Session) (r Reach) {
 	ss := t.sessions[s]
 	if ss == nil {
@@ -122,11 +153,12 @@ func (t *Table) Reach(s ids.Session) (r Reach) {
 	}
 	for in, g := range ss.grants {
 		if g.mode == Write {
-			r.Write = r.Write.with(in.ino, 0)
+			r.Write.Parts = append(r.Write.Parts, uint64(in.ino))
 		} else {
 			r.Read = r.Read.with(in.ino, 0)
 		}
 	}
+	slices.Sort(r.Write.Parts)
 	for in := range ss.opens {
 		r.Read = r.Read.with(in.ino, 0)
 	}

@@ -49,6 +49,8 @@ const (
 	// Recall is to be sent to a holder: Session, Ino, Seq of the grant, and in
 	// Mode what the other wants (a claim wants Write). Ticket is zero.
 	Recall
+	// Dismissed answers an Acquire or Claim that Dismiss has taken out of the queues: Ticket, Session.
+	Dismissed
 )
 
 // String returns the kind's word.
@@ -64,6 +66,8 @@ func (k Kind) String() string {
 		return "gone"
 	case Recall:
 		return "recall"
+	case Dismissed:
+		return "dismissed"
 	}
 	return fmt.Sprintf("kind %d", uint8(k))
 }
@@ -112,6 +116,7 @@ type Table struct {
 	requests map[uint64]*request // waiting, and active claims
 	recalled map[*grant]struct{}
 	n        Counts // Recalls is len(recalled)
+	rewrites uint64 // see WriteChanges
 }
 
 // inode is what the table knows of one inode; it is dropped when empty.
@@ -298,9 +303,9 @@ func (t *Table) Pin(s ids.Session, ino ids.Inode) (unpin func(now clock.Instant)
 	}
 }
 
-// Downgrade turns the write lease seq of s into a read lease, before s has heard of it.
+// Downgrade turns the write lease seq of s into a read lease, unless it is pinned. s has asked for that, or has not heard of the lease.
 func (t *Table) Downgrade(now clock.Instant, s ids.Session, ino ids.Inode, seq uint64) []Effect {
-	if h, held := t.Find(s, ino); !held || h.Seq != seq || h.Mode != Write {
+	if h, held := t.Find(s, ino); !held || h.Seq != seq || h.Mode != Write || t.inodes[ino].holder(s).pins > 0 {
 		return nil
 	}
 	t.inodes[ino].holder(s).mode = Read
@@ -346,6 +351,23 @@ func (t *Table) SessionEnded(now clock.Instant, s ids.Session) []Effect {
 	slices.Sort(inos)
 	return t.pumpAll(now, slices.Compact(inos), out)
 }
+
+// Dismiss takes the requests that wait for a write lease of s out of all queues, so that the end of s grants them nothing.
+func (t *Table) Dismiss(now clock.Instant, s ids.Session) (out []Effect) {
+	var inos []ids.Inode
+	for _, e := range t.Outstanding(s) {
+		for in := t.inodes[e.Ino]; in.holder(s).mode == Write && len(in.queue) > 0; {
+			r := in.queue[0].req
+			inos = append(inos, t.withdraw(r)...)
+			out = append(out, Effect{Kind: Dismissed, Ticket: r.ticket, Session: r.session})
+		}
+	}
+	slices.Sort(inos)
+	return t.pumpAll(now, slices.Compact(inos), out)
+}
+
+// WriteChanges returns a number that grows whenever a write lease begins or ends.
+func (t *Table) WriteChanges() uint64 { return t.rewrites }
 
 // NoteOpen remembers that s has ino open.
 func (t *Table) NoteOpen(s ids.Session, ino ids.Inode) { t.setOpen(s, t.at(ino), true) }

@@ -16,6 +16,7 @@
 // share a tenure: the term, the context, the goroutines and one mutex.
 //
 //	sessionTable      sessions.go           the open sessions, and which detached ones block a request
+//	                  reservation.go        what is reserved for a silent session
 //	holdQueue         tx_hold.go            the inodes that prepared transactions hold
 //	dirHistory        name_history.go       who has changed which names lately
 //	writeGate         write_gate.go         delays the changes of files while their inline data is moved
@@ -86,7 +87,7 @@
 // # Failure
 //
 // A session whose client ignores a recall for recallPatience is no longer renewed. A session that
-// is not renewed within Term is marked away: other sessions take the leases that they need, and it
-// resumes when its client returns. A deposed leader discards all its state, and clients reconnect
+// is not renewed within Term is marked away. Once its reservation has ended, other sessions take the leases
+// that they need. It resumes when its client returns. A deposed leader discards all its state, and clients reconnect
 // to the next one.
 package server

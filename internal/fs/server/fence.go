@@ -34,7 +34,7 @@ func (s *Server) fence(ctx context.Context, _ ids.Node, q *FenceRequest) (Empty,
 		return Empty{}, err
 	}
 	if q.Job == 0 {
-		return Empty{}, l.sessions.requireSilent(q.Node, func(ss *session) bool { return l.sessions.endIfSilent(ss.id) })
+		return Empty{}, l.sessions.requireSilent(q.Node, l.sessions.forceEnd)
 	}
 	f := meta.FenceJob{Node: q.Node, Job: q.Job, UpTo: q.UpTo}
 	err = l.fences.fenceJob(ctx, f, slices.Contains(l.fences.missed(), f))

@@ -77,12 +77,12 @@ func (gr *granter) grantOrNone(ctx context.Context, s ids.Session, ino ids.Inode
 		gr.dirs.Note(clock.Now(), s, ino)
 	}
 	gr.mu.Unlock()
-	if !otherWriter && (unleased || shared()) {
-		return Grant{Ino: ino}, nil
-	}
 	contested := []ids.Inode{ino}
 	if unleased {
 		contested = nil
+	}
+	if !otherWriter && (unleased || shared()) {
+		return Grant{Ino: ino}, gr.leases.clearForReading(ctx, s, contested)
 	}
 	e, err := gr.leases.acquire(ctx, s, ino, m, contested)
 	if err != nil {
@@ -99,7 +99,10 @@ func (gr *granter) grantOrNone(ctx context.Context, s ids.Session, ino ids.Inode
 	case lease.Gone:
 		return Grant{}, gr.sessions.errLeasesDropped(s)
 	}
-	return Grant{Ino: ino}, gr.leases.awaitRecalledWriter(ctx, s, ino)
+	if err := gr.leases.awaitRecalledWriter(ctx, s, ino); err != nil {
+		return Grant{}, err
+	}
+	return Grant{Ino: ino}, gr.leases.clearForReading(ctx, s, contested) // the writer may have expired instead
 }
 
 // readsUnleased reports whether a directory is to be read from the applied state, without a lease. That is so if a

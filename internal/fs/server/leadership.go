@@ -108,6 +108,7 @@ func (l *leadership) run() {
 		case <-tick.C:
 			l.guard.chargeStalls()
 			l.expiry.expireSilent()
+			l.sessions.endDeparted()
 			l.watches.maintain()
 			l.s.endIfIdle(l)
 			if l.reach.tooWide() {
@@ -115,7 +116,6 @@ func (l *leadership) run() {
 			}
 		case <-minute.C:
 			l.wg.Go(l.reach.narrow)
-			l.sessions.endDeparted()
 		}
 	}
 }

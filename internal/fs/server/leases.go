@@ -21,6 +21,7 @@ type leaseRecords interface {
 	Holders(ids.Inode) []lease.Holder
 	Changing(ids.Inode) bool
 	Reach(ids.Session) lease.Reach
+	WriteChanges() uint64
 	Size(ids.Session) int
 	Counts() lease.Counts
 	Outstanding(ids.Session) []lease.Effect
@@ -94,6 +95,14 @@ func (lm *leaseManager) recallAll(ctx context.Context, inos []ids.Inode) error {
 func (lm *leaseManager) submit(ctx context.Context, s ids.Session, m Mode, inos []ids.Inode, request func(now clock.Instant, ticket uint64) []lease.Effect) (lease.Effect, error) {
 	ctx, cancel := context.WithTimeout(ctx, maxWait)
 	defer cancel()
+	for {
+		if e, err := lm.submitOnce(ctx, s, m, inos, request); err != nil || e.Kind != lease.Dismissed {
+			return e, err
+		}
+	}
+}
+
+func (lm *leaseManager) submitOnce(ctx context.Context, s ids.Session, m Mode, inos []ids.Inode, request func(now clock.Instant, ticket uint64) []lease.Effect) (lease.Effect, error) {
 	ch := make(chan lease.Effect, 1)
 	lm.mu.Lock()
 	if err := lm.clearDetached(ctx, s, m, inos); err != nil {
@@ -125,8 +134,8 @@ func (lm *leaseManager) submit(ctx context.Context, s ids.Session, m Mode, inos 
 }
 
 // clearDetached returns when no detached session can hold a lease that conflicts with mode m on any of inos. It waits
-// for a session that has yet to report its leases, and takes the leases of one that is away. It fails if session s is
-// itself away. The caller holds tenure.mu, which is released meanwhile.
+// for a session that has yet to report its leases, and takes the leases of one that is away unless they are reserved. It
+// fails if session s is itself away. The caller holds tenure.mu, which is released meanwhile.
 func (lm *leaseManager) clearDetached(ctx context.Context, s ids.Session, m Mode, inos []ids.Inode) error {
 	for {
 		if ss := lm.sessions.get(s); ss != nil && ss.away {
@@ -142,6 +151,12 @@ func (lm *leaseManager) clearDetached(ctx context.Context, s ids.Session, m Mode
 			}
 			continue
 		}
+		if lm.sessions.reserves(ctx, a.ss) {
+			if err := lm.sessions.awaitReservation(ctx, a); err != nil {
+				return err
+			}
+			continue
+		}
 		lm.mu.Unlock()
 		err := lm.takeFromAway(ctx, a, inos, lossBy(m))
 		lm.mu.Lock()
@@ -149,6 +164,23 @@ func (lm *leaseManager) clearDetached(ctx context.Context, s ids.Session, m Mode
 			return err
 		}
 	}
+}
+
+// clearForReading is clearDetached for a reader that gets no lease.
+func (lm *leaseManager) clearForReading(ctx context.Context, s ids.Session, inos []ids.Inode) error {
+	lm.mu.Lock()
+	defer lm.mu.Unlock()
+	if lm.sessions.blocker(Read, inos) == nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, maxWait)
+	defer cancel()
+	return lm.clearDetached(ctx, s, Read, inos)
+}
+
+// dismissWaiters makes the requests that wait for a session's write leases start again. The caller holds tenure.mu.
+func (lm *leaseManager) dismissWaiters(id ids.Session) {
+	lm.dispatch(lm.table.Dismiss(clock.Now(), id))
 }
 
 // dispatch hands the table's answers to the waiting requests, and starts its recalls. The caller holds tenure.mu.
@@ -393,7 +425,7 @@ func (lm *leaseManager) othersChangeNames(s ids.Session, ino ids.Inode) bool {
 	return lm.isWrittenDir(ino) && slices.ContainsFunc(lm.table.Holders(ino), func(h lease.Holder) bool { return h.Mode == Write && h.Session != s })
 }
 
-// reachOf returns the narrowest reach that covers all leases of a session. The caller holds tenure.mu.
+// reachOf returns the narrowest reach that covers all leases of a session. It is not bounded. The caller holds tenure.mu.
 func (lm *leaseManager) reachOf(s ids.Session) meta.Reach {
 	return meta.Reach{Session: s, Leases: lm.table.Reach(s).WithDirs(lm.writableDirs(s)...)}
 }
@@ -417,7 +449,7 @@ func (lm *leaseManager) unclaimLocked(ticket uint64) {
 	lm.dispatch(lm.table.Unclaim(clock.Now(), ticket))
 }
 
-// downgrade turns a write lease that its session has not received yet into a read lease.
+// downgrade turns a write lease into a read lease. Its session has asked for that, or has not received it yet.
 func (lm *leaseManager) downgrade(s ids.Session, ino ids.Inode, seq uint64) {
 	lm.mu.Lock()
 	defer lm.mu.Unlock()

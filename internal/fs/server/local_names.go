@@ -20,6 +20,9 @@ import (
 func (mt *mutator) grantCreated(q *ApplyRequest) (born []Grant, err error) {
 	mt.mu.Lock()
 	defer mt.mu.Unlock()
+	if ss := mt.sessions.get(q.Session); ss != nil && ss.away { // its reach would lack the new leases
+		return nil, errAway(q.Session)
+	}
 	for i := range q.Ops {
 		op := &q.Ops[i]
 		inos := append(op.Dirs(), op.Ino)

@@ -122,7 +122,7 @@ func (lk *lockManager) serve(ctx context.Context, from ids.Node, q *LockRequest)
 			continue
 		}
 		lk.mu.Lock()
-		dead := lk.sessions.contest(conflict.Session)
+		dead := lk.sessions.contest(conflict.Session) && !lk.isReserved(ctx, conflict)
 		lk.mu.Unlock()
 		if q.Lock.Kind == meta.LockFlock {
 			// As on Linux, the owner's old lock is released before the request waits. Otherwise two owners that
@@ -196,8 +196,12 @@ func (lk *lockManager) awaitChange(ctx context.Context, changed <-chan struct{},
 			return context.Cause(lk.ctx)
 		case <-look.C:
 			lk.mu.Lock()
-			lk.sessions.contest(held.Session)
+			a := lk.sessions.detachedOf(held.Session)
+			free := lk.sessions.contest(held.Session) && a != nil && a.away && !lk.isReserved(ctx, held) // as after a fence
 			lk.mu.Unlock()
+			if free {
+				return nil
+			}
 			lk.domains.breakLock(ctx, ino, held)
 		}
 	}
@@ -316,12 +320,13 @@ func (lk *lockManager) commit(s ids.Session, op meta.Op) (conflict *meta.Lock, e
 	}
 }
 
-// breakLocks releases the locks that held's session has on a file, if it is away, and reports whether the caller should
-// look again. A mere test does so only if the holder may be a fenced job, whose successor must find it dead.
+// breakLocks releases the locks that held's session has on a file, if it is away and they are not reserved, and reports
+// whether the caller should look again. A mere test does so only if the holder may be a fenced job, whose successor must find it dead.
 func (lk *lockManager) breakLocks(ctx context.Context, held *meta.Lock, ino ids.Inode, test bool) (bool, error) {
 	lk.mu.Lock()
 	ss, a := lk.sessions.get(held.Session), lk.sessions.detachedOf(held.Session)
 	away, expiring := ss != nil && ss.away && ss.losesInPart(), a == nil || !a.away
+	away = away && !lk.isReserved(ctx, held)
 	lk.mu.Unlock()
 	if !away || expiring && !test { // a request for the lock waits for the expiry
 		return false, nil
@@ -335,6 +340,13 @@ func (lk *lockManager) breakLocks(ctx context.Context, held *meta.Lock, ino ids.
 		return false, errs.E(errs.Busy, "test a lock", "", "the session of its holder is expiring")
 	}
 	return true, lk.takeFromAway(ctx, a, []ids.Inode{ino}, meta.Unlocked)
+}
+
+// isReserved reports whether ctx's request must leave a silent session's lock alone. The caller holds tenure.mu, which may be
+// released meanwhile.
+func (lk *lockManager) isReserved(ctx context.Context, held *meta.Lock) bool {
+	ss := lk.sessions.get(held.Session)
+	return ss != nil && lk.sessions.reservesLock(ctx, ss, held)
 }
 
 // breakable reports whether a session that is detached or expiring holds one of the locks.

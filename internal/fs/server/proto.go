@@ -108,6 +108,11 @@ type Caller struct {
 	Group   ids.Group   `cbor:"1,keyasint"`
 	Session ids.Session `cbor:"2,keyasint,omitempty"`
 	Term    uint64      `cbor:"16,keyasint,omitempty"`
+
+	// Waits says that the request leaves reserved files and locks alone, unless the job that it Replaces is fenced on their node.
+	// The requests of client nodes always do.
+	Waits    bool    `cbor:"17,keyasint,omitempty"`
+	Replaces ids.Job `cbor:"18,keyasint,omitempty"`
 }
 
 // OpenRequest asks for a session. Nonce makes a repeated request the same one.
@@ -341,7 +346,8 @@ type ApplyReply struct {
 // ReleaseRequest gives idle leases back.
 type ReleaseRequest struct {
 	Caller
-	Leases []Held `cbor:"3,keyasint"`
+	Leases     []Held `cbor:"3,keyasint"`
+	Downgraded []Held `cbor:"4,keyasint,omitempty"` // write leases that the client keeps as read leases
 }
 
 // ClosedRequest says that the client has closed files for the last time that the

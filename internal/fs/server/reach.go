@@ -3,7 +3,9 @@ package server
 import (
 	"context"
 	"slices"
+	"time"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/lease"
@@ -18,7 +20,15 @@ import (
 // released only after a confirmation, because the holder may have reported the lease to the next leader and still use
 // it. What the leader tells its own client without a lease is confirmed too.
 
-// ownReach keeps the log's record of the reach of this node's own session. tenure.mu guards logged and pending.
+// If this node dies, others wait for all within the reach's write leases until the reservation ends. Each extension costs a
+// log entry, however. The reach therefore grows by single inodes at first and by ranges in a burst, and soon shrinks again.
+const (
+	exactExtensions = 4               // in one burst
+	burstGap        = 3 * time.Second // without an extension ends a burst
+	narrowEvery     = 2 * time.Second // bounds the log entries that shrink the reach
+)
+
+// ownReach keeps the log's record of the reach of this node's own session. tenure.mu guards all but turn.
 type ownReach struct {
 	*tenure
 	propose  proposeFunc
@@ -28,6 +38,11 @@ type ownReach struct {
 	logged  meta.Reach    // the log has this reach, or a larger one
 	pending []Grant       // wait to be added to it
 	turn    chan struct{} // a semaphore of one, held to change logged
+
+	burst    int           // extensions for write leases in the current burst
+	extended clock.Instant // when the last of them was
+	checked  clock.Instant // when tooWide last found that write leases had changed
+	changes  uint64        // their lease.Table.WriteChanges then
 }
 
 // reset replaces the logged reach by that of the leases which session s holds now.
@@ -73,12 +88,17 @@ func (o *ownReach) cover(ctx context.Context, s ids.Session, gs ...Grant) error 
 	if r.Session != s {
 		r = o.leases.reachOf(s)
 	}
-	for _, g := range append(o.pending, gs...) { // another request may have removed gs from pending, and then failed
-		upTo := next
-		if g.Mode == Write { // beyond it may be numbers that are reserved for others
-			upTo = 0
+	gs = append(o.pending, gs...) // another request may have removed gs from pending, and then failed
+	exact := slices.ContainsFunc(gs, func(g Grant) bool { return g.Mode == Write }) && o.countExtension() <= exactExtensions && len(gs) <= lease.MaxRanges
+	for _, g := range gs {
+		switch {
+		case g.Mode != Write:
+			r.Leases = r.Leases.With(g.Ino, g.Mode, next)
+		case exact:
+			r.Leases = r.Leases.WithExactly(g.Ino)
+		default: // beyond it may be numbers that are reserved for others
+			r.Leases = r.Leases.With(g.Ino, Write, 0)
 		}
-		r.Leases = r.Leases.With(g.Ino, g.Mode, upTo)
 		if o.leases.isWrittenDir(g.Ino) && g.Mode == Write {
 			r.Leases = r.Leases.WithDirs(g.Ino)
 		}
@@ -86,6 +106,15 @@ func (o *ownReach) cover(ctx context.Context, s ids.Session, gs ...Grant) error 
 	o.pending = nil
 	o.mu.Unlock()
 	return o.commit(r)
+}
+
+// countExtension returns the number of an extension within its burst. The caller holds tenure.mu.
+func (o *ownReach) countExtension() int {
+	if clock.Now().Sub(o.extended) > burstGap {
+		o.burst = 0
+	}
+	o.burst, o.extended = o.burst+1, clock.Now()
+	return o.burst
 }
 
 // covers reports whether the logged reach is that of s and covers gs. The caller holds tenure.mu.
@@ -112,6 +141,7 @@ func (o *ownReach) confirmUnleased(ctx context.Context, s ids.Session, ino ids.I
 
 // commit puts a reach into the log. The caller holds the turn.
 func (o *ownReach) commit(r meta.Reach) error {
+	r.Leases = r.Leases.Bounded()
 	// The proposal outlives the caller's context, because logged must not miss a reach that the log has.
 	if _, err := o.propose(o.ctx, &meta.Command{Reach: &r}); err != nil {
 		return err
@@ -122,24 +152,29 @@ func (o *ownReach) commit(r meta.Reach) error {
 	return nil
 }
 
-// tooWide reports whether the logged reach has directories in which this node's session no longer changes names. If
-// this node died, others would wait for those needlessly.
+// tooWide reports whether the logged reach may have files that this node's session no longer writes, or has directories
+// in which it no longer changes names. If this node died, others would wait for those needlessly.
 func (o *ownReach) tooWide() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+	if changes := o.leases.WriteChanges(); o.logged.Leases.Write.Size() > 0 && (changes != o.changes || o.checked < o.extended) && clock.Now().Sub(o.checked) >= narrowEvery {
+		o.changes, o.checked = changes, clock.Now()
+		return true
+	}
 	return o.logged.Leases.Many && len(o.leases.writableDirs(o.logged.Session)) <= lease.MaxRanges || slices.ContainsFunc(o.logged.Leases.Dirs, func(dir ids.Inode) bool {
 		h, held := o.leases.Find(o.logged.Session, dir)
 		return !held || h.Mode != Write
 	})
 }
 
-// narrow shrinks the logged reach if this node's session holds much less than it covers.
+// narrow shrinks the logged reach if this node's session holds much less than it covers, or fewer write leases.
 func (o *ownReach) narrow() {
 	o.turn <- struct{}{}
 	defer func() { <-o.turn }()
 	o.mu.Lock()
 	r := o.leases.reachOf(o.logged.Session)
-	much := 2*r.Leases.Size() <= o.logged.Leases.Size() && o.logged.Leases.Size() > 0 ||
+	r.Leases = r.Leases.Bounded()
+	much := 2*r.Leases.Size() <= o.logged.Leases.Size() && o.logged.Leases.Size() > 0 || r.Leases.Write.Size() < o.logged.Leases.Write.Size() ||
 		len(r.Leases.Dirs) < len(o.logged.Leases.Dirs) || o.logged.Leases.Many && !r.Leases.Many
 	if much {
 		o.logged = r // ahead of the log, so that a new lease outside r extends the reach again

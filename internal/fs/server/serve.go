@@ -263,6 +263,9 @@ func (s *Server) release(ctx context.Context, from ids.Node, q *ReleaseRequest) 
 		l.leases.release(q.Session, h.Ino, h.Seq)
 	}
 	l.mu.Unlock()
+	for _, h := range q.Downgraded {
+		l.leases.downgrade(q.Session, h.Ino, h.Seq)
+	}
 	return Empty{}, nil
 }
 

@@ -88,8 +88,8 @@ type Config struct {
 	// FoldBlock from how many bytes on it is a block. Zero: a minute, and 128 KiB. See also inlineLimits.
 	FoldAfter time.Duration
 	FoldBlock int
-	// DomainTerm replaces the constant of that name, unless it is zero.
-	DomainTerm time.Duration
+	// DomainTerm and Reservation replace the constants of those names, unless they are zero.
+	DomainTerm, Reservation time.Duration
 	// Patience returns the cluster's setting. Nil means 0.
 	Patience func() time.Duration
 	// Version returns the cluster's version. Nil means the newest.
@@ -199,7 +199,7 @@ func handle[Q any, R any](p Peers, of func(ids.Group) *Server, method string, f 
 		}
 		s.requests.Add(1)
 		defer s.requests.Add(-1)
-		r, err := isolated(ctx, s, &q, func() (R, error) { return f(s, ctx, from, &q) })
+		r, err := isolated(ctx, s, &q, func() (R, error) { return f(s, withCaller(ctx, callerOf(&q)), from, &q) })
 		if err != nil {
 			return nil, nil, forClient(method, err)
 		}

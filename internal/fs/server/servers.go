@@ -19,9 +19,10 @@ import (
 type Servers struct {
 	FoldAfter time.Duration // as in Config, of groups that are added from then on
 
-	Patience func() time.Duration          // as in Config; set before the first Add
-	Missed   MissedFences                  // likewise
-	Version  func() clusterversion.Version // likewise
+	Patience    func() time.Duration          // as in Config; set before the first Add
+	Missed      MissedFences                  // likewise
+	Version     func() clusterversion.Version // likewise
+	Reservation time.Duration                 // likewise
 
 	self  ids.Node
 	peers Peers
@@ -60,7 +61,8 @@ func (s *Servers) of(g ids.Group) *Server {
 
 // Add serves a group whenever its replica here leads. The blocks are its volume's.
 func (s *Servers) Add(g ids.Group, r Replica, state State, b Blocks) {
-	x := newServer(Config{Self: s.self, Group: g, Replica: r, State: state, Peers: s.peers, Left: s.left, Blocks: b, Clients: s.clients, FoldAfter: s.FoldAfter, Patience: s.Patience, Version: s.Version, Log: s.log}, &s.runner, s.count)
+	x := newServer(Config{Self: s.self, Group: g, Replica: r, State: state, Peers: s.peers, Left: s.left, Blocks: b, Clients: s.clients, FoldAfter: s.FoldAfter, Patience: s.Patience, Version: s.Version,
+		Reservation: s.Reservation, Log: s.log}, &s.runner, s.count)
 	if g != ids.RootGroup { // every fence begins there
 		x.cfg.Missed = s.Missed
 	}

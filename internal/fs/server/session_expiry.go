@@ -13,7 +13,8 @@ import (
 )
 
 // A client whose session has expired uses none of its leases. It usually comes back, because its machine has only
-// stalled or was cut off. The leader therefore takes only the leases that others need. The log records that the session
+// stalled or was cut off. The leader therefore takes only the leases that others need, and not while they are
+// reserved (reservation.go). The log records that the session
 // is away, the reach of its write leases, and which of them were taken, so every later leader knows too. A client that
 // returns learns what was taken, and continues unless it had changed those inodes.
 
@@ -75,13 +76,16 @@ func (se *sessionExpiry) expire(ss *session) error {
 			return se.lifecycle.endSession(ss, "not renewed, and it holds nothing")
 		}
 	}
-	if _, err := se.propose(se.ctx, &meta.Command{Away: &meta.Away{Session: ss.id, Leases: reach}}); err != nil {
+	if _, err := se.propose(se.ctx, &meta.Command{Away: &meta.Away{Session: ss.id, Leases: reach.Bounded()}}); err != nil {
 		return err
 	}
 	for all := (losses{}); ; {
 		se.mu.Lock()
 		wanted := se.wantedLeases(ss.id, all)
-		if len(wanted) == 0 {
+		if len(wanted) == 0 || se.sessions.reservedFor(ss) > 0 {
+			if len(wanted) > 0 {
+				se.leases.dismissWaiters(ss.id)
+			}
 			se.detachAway(ss, reach, next, all)
 			se.mu.Unlock()
 			return nil
@@ -134,11 +138,12 @@ func (se *sessionExpiry) detach(ss *session, reach lease.Reach, next ids.Inode) 
 }
 
 // supervise runs while a session is detached. It asks for the session's leases as soon as the client is reachable,
-// marks the session away when its time is up, and ends it if endIfSilent has demanded that.
+// marks the session away when its time is up, ends its reservation, and ends it if endIfSilent has demanded that.
 func (se *sessionExpiry) supervise(a *detachedSession) error {
 	for {
 		se.mu.Lock()
 		over, away, wanted, left, change := a.over, a.away, a.ss.mustEnd, se.reportTimeLeft(a.ss), a.change
+		reserved, reservedFor := se.sessions.reservationOf(a.ss) > 0, se.sessions.reservedFor(a.ss)
 		se.mu.Unlock()
 		var err error
 		switch {
@@ -153,8 +158,15 @@ func (se *sessionExpiry) supervise(a *detachedSession) error {
 		case !away:
 			err = se.askToResume(a)
 			clock.Sleep(se.ctx, 100*time.Millisecond)
+		case reserved && reservedFor == 0:
+			err = se.endReservation(a)
 		default:
+			var recheck <-chan time.Time
+			if reserved { // the patience may change meanwhile
+				recheck = time.After(min(reservedFor, Term))
+			}
 			select {
+			case <-recheck:
 			case <-a.wakeup:
 				err = se.withLogTurn(se.ctx, a, func() error { return se.askToResume(a) })
 			case <-change:
@@ -241,7 +253,9 @@ func (se *sessionExpiry) askToResume(a *detachedSession) error {
 	req := TakeoverRequest{Caller: se.callerFor(a.ss.id), Limit: takeoverPage, Away: a.away,
 		Losses: map[meta.Loss][]ids.Inode{}, Fences: fences}
 	for ino, loss := range a.losses {
-		req.Losses[loss] = append(req.Losses[loss], ino)
+		if ino != reservationOver {
+			req.Losses[loss] = append(req.Losses[loss], ino)
+		}
 	}
 	a.returning = true
 	wanted := a.ss.mustEnd || a.over
@@ -303,7 +317,7 @@ func (se *sessionExpiry) resume(a *detachedSession, heard uint64) error {
 	ss.orphans = slices.DeleteFunc(distinct(slices.Concat(orphans, a.kept)), func(ino ids.Inode) bool {
 		return slices.Contains(se.leases.Openers(ino), ss.id)
 	})
-	ss.away, ss.mustEnd, ss.renewable, ss.reported = false, false, true, true
+	ss.away, ss.mustEnd, ss.forfeited, ss.renewable, ss.reported = false, false, false, true, true
 	ss.renewed = max(ss.renewed, clock.Awake())
 	se.sessions.reattach(ss.id)
 	se.lockWaiters.wakeAll() // a request for one of its locks may have waited for its end

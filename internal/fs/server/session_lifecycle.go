@@ -113,9 +113,10 @@ func (sl *sessionLifecycle) renew(from ids.Node, q *RenewRequest, arrived, awake
 		ss.steps, patience = q.Steps, recallLimit
 	}
 	if slices.Contains(sl.leases.Overdue(arrived, patience), ss.id) {
+		ss.stuck.note(awake)
 		return RenewReply{}, errs.E(errs.Busy, "renew", "", "a recall has not been answered")
 	}
-	ss.renewed = max(ss.renewed, awake)
+	ss.renewed, ss.forfeited = max(ss.renewed, awake), false
 	if ss.mustEnd || ss.contested { // the silence is over, so lock requests must stop waiting for the session's end
 		ss.mustEnd, ss.contested = false, false
 		sl.lockWaiters.wakeAll()

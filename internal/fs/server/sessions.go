@@ -35,6 +35,10 @@ type session struct {
 	contested bool // it is silent, and blocks another session
 	mustEnd   bool // it is silent, and cannot be waited for
 	ending    bool // its end is being proposed
+	forfeited bool // it is silent, and nothing is reserved for it
+	holdsUp   bool // its reservation has kept a request out since the last expireTick
+
+	stuck stuckness
 
 	client *clientSession // nil for a trusted node
 }
@@ -77,7 +81,7 @@ type detachedSession struct {
 	ss     *session
 	reach  lease.Reach
 	next   ids.Inode // no inode had this number yet, nor a greater one
-	away   bool      // its read leases are void, and its write leases can be taken
+	away   bool      // its read leases are void, and its write leases can be taken once they are not reserved
 	losses losses
 	kept   []ids.Inode // files that others have removed and that are kept for it
 	over   bool        // it has reported its leases, or has ended
@@ -262,14 +266,18 @@ func (st *sessionTable) errLeasesDropped(s ids.Session) error {
 	return errs.E(errs.Stale, "serve", "", "session %d has ended", s)
 }
 
-// endIfSilent reports whether a session that blocks another is unresponsive, and then marks it to be ended. The session
-// either ends or resumes without further delay. The caller holds tenure.mu.
+// endIfSilent reports whether a session that blocks another is unresponsive beyond its reservation, and then marks it to be
+// ended. The session either ends or resumes without further delay. The caller holds tenure.mu.
 func (st *sessionTable) endIfSilent(id ids.Session) bool {
 	if id == 0 { // the lock belongs to a domain
 		return false
 	}
 	ss, a := st.get(id), st.detachedOf(id)
 	if ss != nil && a == nil && !ss.away && !ss.silent() {
+		return false
+	}
+	if ss != nil && st.reservedFor(ss) > 0 {
+		ss.contested, ss.holdsUp = true, true
 		return false
 	}
 	if ss != nil {
@@ -279,6 +287,12 @@ func (st *sessionTable) endIfSilent(id ids.Session) bool {
 		poke(a.wakeup)
 	}
 	return true
+}
+
+// forceEnd is endIfSilent without regard for the reservation. The caller holds tenure.mu.
+func (st *sessionTable) forceEnd(ss *session) bool {
+	ss.forfeited = ss.away || ss.silent() || st.detachedOf(ss.id) != nil
+	return st.endIfSilent(ss.id)
 }
 
 // contest reports whether a session that blocks another is unresponsive. The session will then soon be away, unless it
@@ -309,9 +323,9 @@ func (st *sessionTable) requireSilent(n ids.Node, silent func(*session) bool) (e
 func (st *sessionTable) endDeparted() {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	for id, ss := range st.all() {
-		if ss.away && (st.cfg.Left != nil && st.cfg.Left(ss.node) || ss.isVisitor() && clock.Awake().Sub(ss.renewed) > visitorAway) {
-			st.endIfSilent(id)
+	for _, a := range st.allDetached() {
+		if ss := a.ss; ss.away && (st.cfg.Left != nil && st.cfg.Left(ss.node) || ss.isVisitor() && clock.Awake().Sub(ss.renewed) > visitorAway) {
+			st.forceEnd(ss)
 		}
 	}
 }

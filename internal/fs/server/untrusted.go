@@ -63,8 +63,14 @@ type Clients struct {
 	Gate    Gate
 	Storage Storage
 	Secret  pki.Secret
+	Offline func(ids.Volume) bool // whether a volume allows offline work; it must not block, and may be nil
 
 	keys blockKeys
+}
+
+func (c *Clients) allowsOffline(g ids.Group) bool {
+	v, _ := g.Volume()
+	return c != nil && c.Offline != nil && c.Offline(v)
 }
 
 // Estimates of the leader's work, which Gate.AdmitWork limits.
@@ -113,6 +119,7 @@ type clientNode struct {
 
 	mu         sync.Mutex // a leaf
 	stalls     stallBudget
+	heldUp     stallBudget        // by its reservations
 	rested     clock.Instant      // when the pause for its expensive changes ends
 	applying   map[[2]uint64]bool // session and sequence number of the requests in progress
 	uploads    []*upload
@@ -254,7 +261,7 @@ func inSession[Q, R any](f clientMethod[Q, R]) clientMethod[Q, R] {
 		if err = cmp.Or(err, r.bind(c.Session)); err != nil {
 			return reply, err
 		}
-		return isolated(ctx, r.s, q, func() (R, error) { return f(r, ctx, q) })
+		return isolated(ctx, r.s, q, func() (R, error) { return f(r, withCaller(ctx, c), q) })
 	}
 }
 

@@ -48,16 +48,21 @@ func (b *stallBudget) charge(now clock.Instant, d time.Duration, expired bool) b
 	if now < b.evicted {
 		return false
 	}
+	if b.spend(now, d) < maxStall && !expired {
+		return false
+	}
+	b.evicted = now.Add(evictedFor)
+	return true
+}
+
+// spend adds a stall of length d that ends now, and returns the time that is not forgotten yet.
+func (b *stallBudget) spend(now clock.Instant, d time.Duration) time.Duration {
 	quiet := max(0, now.Sub(b.last)-d)
 	if now < b.uploading {
 		d /= uploadDiscount
 	}
 	b.spent, b.last = max(0, b.spent-quiet/stallRecovery)+d, now
-	if b.spent < maxStall && !expired {
-		return false
-	}
-	b.evicted = now.Add(evictedFor)
-	return true
+	return b.spent
 }
 
 func (n *clientNode) checkEvicted() error {
@@ -90,6 +95,9 @@ func (cg *clientGuard) chargeStalls() {
 		if a.ss.client != nil && a.ss.client.reporting {
 			stalling = append(stalling, a.ss.id)
 		}
+		if a.ss.client != nil && a.ss.holdsUp {
+			cg.chargeReservation(now, a)
+		}
 	}
 	for _, id := range stalling {
 		ss := cg.sessions.get(id)
@@ -101,8 +109,21 @@ func (cg *clientGuard) chargeStalls() {
 		evicts := n.stalls.charge(now, expireTick, slices.Contains(expired, id))
 		n.mu.Unlock()
 		if evicts {
+			ss.forfeited = true
 			cg.audit(ss, "keep leases", errs.E(errs.Busy, "", "", "evicted for %v: recalls were not answered in time", evictedFor))
 		}
+	}
+}
+
+// chargeReservation keeps a client node from holding others up for good by falling silent again and again. The caller holds
+// tenure.mu.
+func (cg *clientGuard) chargeReservation(now clock.Instant, a *detachedSession) {
+	n := cg.clientNode(a.ss.node)
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if a.ss.holdsUp = false; n.heldUp.spend(now, expireTick) > Reservation {
+		a.ss.forfeited = true
+		a.notify()
 	}
 }
 

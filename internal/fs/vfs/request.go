@@ -6,6 +6,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/sys/procinfo"
 )
@@ -77,6 +78,21 @@ func Abortable(ctx context.Context) context.Context {
 // Aborts reports whether the end of ctx stops the request's changes.
 func (r Request) Aborts(ctx context.Context) bool {
 	return r.InProcess && ctx.Value(abortableKey{}) != nil
+}
+
+type takingOverKey struct{}
+
+// TakingOver returns the context of a server that replaces one on an unresponsive node. Until the given instant, its
+// requests take that node's files and locks without waiting for their reservation to end. That loses nothing of the old
+// server, which has acknowledged only what is durable, or what its clients send again.
+func TakingOver(ctx context.Context, until clock.Instant) context.Context {
+	return context.WithValue(ctx, takingOverKey{}, until)
+}
+
+// IsTakingOver reports whether that holds for ctx now.
+func IsTakingOver(ctx context.Context) bool {
+	until, marked := ctx.Value(takingOverKey{}).(clock.Instant)
+	return marked && clock.Now().Before(until)
 }
 
 type allPagesKey struct{}

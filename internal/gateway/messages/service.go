@@ -3,6 +3,7 @@ package messages
 import (
 	"context"
 	"encoding/binary"
+	"math"
 	"net"
 	"path"
 	"strings"
@@ -238,7 +239,7 @@ func (s *Service) acquire(env envelope) (*orderer, error) {
 		if err := s.admit(env.User.UID); err != nil {
 			return nil, err
 		}
-		ctx, stop := context.WithCancel(vfs.Abortable(context.Background()))
+		ctx, stop := context.WithCancel(vfs.TakingOver(vfs.Abortable(context.Background()), math.MaxInt64)) // it uses only its own log
 		o = newOrderer(s, env, stop)
 		s.orderers[env.Ino] = o
 		s.wg.Go(func() { o.run(ctx) })

@@ -7,11 +7,15 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/base/clock"
+	fileserver "github.com/unum-os/unum/internal/fs/server"
+	"github.com/unum-os/unum/internal/fs/vfs"
 	"github.com/unum-os/unum/internal/gateway/nfs"
 	"github.com/unum-os/unum/internal/gateway/s3"
 	"github.com/unum-os/unum/internal/gateway/share"
@@ -41,9 +45,9 @@ const (
 
 func protocols(set config.Gateways, certs *pki.ServerCerts) [protocolCount]*protocol {
 	return [...]*protocol{
-		indexNFS:    {"NFS", set.NFSPort, false, func(e *share.Export) bool { return e.NFS }, nfs.NewNode().Serve},
-		indexS3:     {"S3", set.S3Port, true, func(e *share.Export) bool { return e.S3 }, withSweeper(overHTTPS(certs.SubdomainConfig(), s3.Handler))},
-		indexWebDAV: {"WebDAV", set.WebDAVPort, true, func(e *share.Export) bool { return e.WebDAV }, overHTTPS(certs.Config(), webdav.Handler)},
+		indexNFS:    {"NFS", set.NFSPort, false, func(e *share.Export) bool { return e.NFS }, takingOver(nfs.NewNode().Serve)},
+		indexS3:     {"S3", set.S3Port, true, func(e *share.Export) bool { return e.S3 }, takingOver(withSweeper(overHTTPS(certs.SubdomainConfig(), s3.Handler)))},
+		indexWebDAV: {"WebDAV", set.WebDAVPort, true, func(e *share.Export) bool { return e.WebDAV }, takingOver(overHTTPS(certs.Config(), webdav.Handler))},
 	}
 }
 
@@ -81,6 +85,16 @@ func overHTTPS(security *tls.Config, handler func(share.Endpoint) http.Handler) 
 		defer srv.Close()
 		defer context.AfterFunc(ctx, func() { srv.Close() })()
 		return srv.Serve(tls.NewListener(l, security))
+	}
+}
+
+// takingOver lets a server at a floating address take the files that the previous holder of that address may still have.
+func takingOver(serve server) server {
+	return func(ctx context.Context, l net.Listener, ep share.Endpoint) error {
+		if slices.ContainsFunc(ep.Exports(), func(e *share.Export) bool { return e.Address.IsValid() }) {
+			ctx = vfs.TakingOver(ctx, clock.Now().Add(fileserver.Reservation))
+		}
+		return serve(ctx, l, ep)
 	}
 }
 

@@ -20,3 +20,17 @@ func Sandbox(thread int) int {
 	}
 	return 0
 }
+
+// DescendsFrom reports whether a thread belongs to a process, or to one of its descendants.
+func DescendsFrom(thread, ancestor int) bool {
+	for range maxAncestors {
+		s := StatusOf(thread)
+		if s.Number("Tgid", 0) == ancestor {
+			return true
+		}
+		if thread = s.Number("PPid", 0); thread == 0 {
+			break
+		}
+	}
+	return false
+}

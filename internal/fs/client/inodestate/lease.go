@@ -11,6 +11,7 @@ type Inode struct {
 	epoch    uint64
 	mode     lease.Mode
 	blank    bool
+	wrote    bool   // it was downgraded
 	seq      uint64 // of its grant
 	through  uint64 // grants up to this one are given back, or never taken
 	asking   bool   // one request for a lease at a time
@@ -95,6 +96,9 @@ const (
 // Grant takes a lease of the present epoch, if it may be.
 func (h *Inode) Grant(m lease.Mode, seq uint64) Outcome {
 	out := Further
+	if seq == h.seq && h.mode != None { // the leader may not have heard of a downgrade yet
+		m = min(m, h.mode)
+	}
 	switch {
 	case seq <= h.through || seq < h.seq:
 		return Late
@@ -108,7 +112,7 @@ func (h *Inode) Grant(m lease.Mode, seq uint64) Outcome {
 		out = First
 	case h.blank:
 		h.mode, h.blank = None, false
-	case h.mode == lease.Write:
+	case h.mode == lease.Write || h.wrote: // the grant may be older than the last change
 		out = Again
 	}
 	h.mode, h.seq = max(h.mode, m), seq
@@ -126,7 +130,17 @@ func (h *Inode) Numbered(seq uint64) { h.seq = max(h.seq, seq) }
 func (h *Inode) NewLeader() { h.seq, h.through = 0, 0 }
 
 // Drop ends the lease.
-func (h *Inode) Drop() { h.mode, h.blank, h.through = None, false, max(h.through, h.seq) }
+func (h *Inode) Drop() {
+	h.mode, h.blank, h.wrote, h.through = None, false, false, max(h.through, h.seq)
+}
+
+// MayDowngrade reports whether nothing relies on the write lease, apart from pending changes.
+func (h *Inode) MayDowngrade() bool {
+	return h.mode == lease.Write && !h.Busy() && h.shut == 0 && h.kept == 0 && h.Pages.writers == 0 && len(h.Pages.past) == 0
+}
+
+// Downgrade turns the write lease into a read lease with the same number.
+func (h *Inode) Downgrade() { h.mode, h.wrote = lease.Read, true }
 
 // Enter drops a lease of an earlier epoch, and reports whether the inode was of one.
 func (h *Inode) Enter(epoch uint64) bool {

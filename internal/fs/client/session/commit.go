@@ -33,7 +33,7 @@ func (s *Session) Commit(ctx context.Context, first State, q server.ApplyRequest
 		if st, err = s.AwaitSame(ctx, first); err != nil {
 			break
 		}
-		q.Caller, q.Acked, r = s.Caller(st), s.Acked(), server.ApplyReply{}
+		q.Caller, q.Acked, r = s.callerFor(ctx, st), s.Acked(), server.ApplyReply{}
 		q.At = clock.Now()
 		if err = s.hooks.VetCommit(first, q.Ops); err != nil {
 			break

@@ -27,7 +27,7 @@ const (
 
 // Retryable reports whether another attempt, possibly at another node, may succeed.
 func Retryable(err error) bool {
-	return errs.Transient(err) || errs.Has(err, errs.Busy)
+	return errs.Transient(err) || errs.Has(err, errs.Busy) || errs.Has(err, errs.Reserved)
 }
 
 // Caller returns the header of a request under st.
@@ -46,7 +46,9 @@ func (s *Session) call(ctx context.Context, method string, req, resp any) error 
 	}
 	defer s.FollowCommit(ctx)()
 	_, err := s.cfg.Peers.Call(ctx, n, method, req, nil, resp)
-	if err != nil && (Retryable(err) || errs.Has(err, errs.Unauthorized)) { // another node may lead
+	if errs.Has(err, errs.Reserved) {
+		s.noteReserved(ctx, err)
+	} else if err != nil && (Retryable(err) || errs.Has(err, errs.Unauthorized)) { // another node may lead
 		s.leader.CompareAndSwap(uint64(n), 0)
 	}
 	return err
@@ -73,6 +75,15 @@ func (s *Session) findLeader(ctx context.Context) ids.Node {
 // Ask repeats a request until the leader that the session's leases come from has answered it, and returns
 // the state under which it did. build creates the request for each attempt.
 func Ask[R any](ctx context.Context, s *Session, method string, build func(server.Caller) any) (R, State, error) {
+	return ask[R](ctx, s, method, build, Retryable)
+}
+
+// AskUnlessReserved is Ask that returns a refusal of class Reserved, after which the caller asks again.
+func AskUnlessReserved[R any](ctx context.Context, s *Session, method string, build func(server.Caller) any) (R, State, error) {
+	return ask[R](ctx, s, method, build, func(err error) bool { return Retryable(err) && !errs.Has(err, errs.Reserved) })
+}
+
+func ask[R any](ctx context.Context, s *Session, method string, build func(server.Caller) any, repeats func(error) bool) (R, State, error) {
 	defer s.FollowCommit(ctx)() // also between the attempts
 	for delay := backoff.New(RetryFirst, RetryMost); ; {
 		var r R
@@ -80,7 +91,7 @@ func Ask[R any](ctx context.Context, s *Session, method string, build func(serve
 		if err != nil {
 			return r, st, err
 		}
-		err = s.call(ctx, method, build(s.Caller(st)), &r)
+		err = s.call(ctx, method, build(s.callerFor(ctx, st)), &r)
 		if err == nil {
 			if now, ok := s.Current(); ok && now == st {
 				return r, st, nil
@@ -93,7 +104,7 @@ func Ask[R any](ctx context.Context, s *Session, method string, build func(serve
 			delay.Next()
 			continue
 		}
-		if !Retryable(err) {
+		if !repeats(err) {
 			return r, st, err
 		}
 		if ctx.Err() != nil {
@@ -105,11 +116,19 @@ func Ask[R any](ctx context.Context, s *Session, method string, build func(serve
 
 // Release returns leases that were not recalled. If it fails, the leader recalls them when it needs to.
 func (s *Session) Release(st State, held ...server.Held) {
+	s.release(server.ReleaseRequest{Caller: s.Caller(st), Leases: held})
+}
+
+// Downgrade is Release for write leases that the client keeps as read leases.
+func (s *Session) Downgrade(st State, held []server.Held) {
+	s.release(server.ReleaseRequest{Caller: s.Caller(st), Downgraded: held})
+}
+
+func (s *Session) release(q server.ReleaseRequest) {
 	ctx, cancel := context.WithTimeout(context.Background(), opctx.Limit)
 	defer cancel()
-	var r server.Empty
-	if err := s.call(ctx, server.MethodRelease, server.ReleaseRequest{Caller: s.Caller(st), Leases: held}, &r); err != nil {
-		s.cfg.Log.Debug("release", "inode", uint64(held[0].Ino), "err", err)
+	if err := s.call(ctx, server.MethodRelease, q, &server.Empty{}); err != nil {
+		s.cfg.Log.Debug("cannot return leases", "leases", len(q.Leases)+len(q.Downgraded), "err", err)
 	}
 }
 
@@ -203,7 +222,7 @@ func (s *Session) Apply(ctx context.Context, req vfs.Request, first State, ops [
 	stored := s.stored.Load()   // of these operations; other parts of a flush have their own blocks
 	defer s.FollowCommit(ctx)() // also between the attempts
 	for delay := backoff.New(RetryFirst, RetryMost); ; {
-		q := server.ApplyRequest{Caller: s.Caller(st), Seq: seq, Acked: s.Acked(), Ops: ops, Open: o.Opened != nil, Judged: o.Judged, Prompt: o.Prompt, Own: o.Local != nil, Keep: o.Keep, Stored: stored}
+		q := server.ApplyRequest{Caller: s.callerFor(ctx, st), Seq: seq, Acked: s.Acked(), Ops: ops, Open: o.Opened != nil, Judged: o.Judged, Prompt: o.Prompt, Own: o.Local != nil, Keep: o.Keep, Stored: stored}
 		if st == first { // otherwise the leader does not know these leases
 			q.Relinquish, q.Want = o.Relinquish, o.Want
 		}

@@ -79,6 +79,9 @@ type Hooks struct {
 	// fails if the caller is refused. VetCommit precedes each attempt of Commit.
 	Vet       func(req vfs.Request, first State, flushed, own []meta.Op) error
 	VetCommit func(first State, ops []meta.Op) error
+	// Replaces returns server.Caller.Replaces for a thread, and Reserved is told of each refusal of class Reserved.
+	Replaces func(thread uint32) ids.Job
+	Reserved func(thread uint32, why error)
 }
 
 // State identifies a session and the leader that its leases come from. A grant is accepted only if the
@@ -119,6 +122,8 @@ type Session struct {
 	packingLags atomic.Bool   // the last reply to Apply lacked Packing
 
 	losses atomic.Uint64 // see State
+
+	refusedSince, refusedAt atomic.Int64 // the clock.Instants of the first and last of the recent refusals of class Reserved
 
 	txProgress atomic.Uint64  // see server.RenewReply
 	commit     opctx.Progress // steps when that has changed
