@@ -58,6 +58,12 @@ func puppetMain() {
 			out = string(b[:max(got, 0)])
 		case "map":
 			_, err = unix.Mmap(n(1), 0, 4096, unix.PROT_READ, unix.MAP_SHARED)
+		case "store": // fills a range of a file with one byte, through a mapping that stays
+			var b []byte
+			b, err = unix.Mmap(n(1), int64(n(2)), n(3), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+			for i := range b {
+				b[i] = byte(n(4))
+			}
 		case "flock":
 			err = unix.Flock(n(1), n(2))
 		case "fcntl":
@@ -83,9 +89,11 @@ type puppet struct {
 	kill func()
 }
 
-func (w *world) puppet() *puppet {
+// puppet starts one, which has the files from descriptor 3 on.
+func (w *world) puppet(files ...*os.File) *puppet {
 	w.t.Helper()
 	cmd := exec.Command("/proc/self/exe")
+	cmd.ExtraFiles = files
 	cmd.Env = append(os.Environ(), "UNUM_TEST_PUPPET=1", "GODEBUG=asyncpreemptoff=1")
 	in, err := cmd.StdinPipe()
 	w.ok(err)

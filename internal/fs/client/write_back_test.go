@@ -52,9 +52,11 @@ func TestMappingStopsAtTheLimits(t *testing.T) {
 			w.ok(err)
 			defer f.Close()
 			w.ok(f.Truncate(size))
-			m, session := w.mapped(f, size), c.sess.ID()
+			// A store waits for a page's write-back with the process's memory locked, so the process that serves the file
+			// must not make so many that the kernel begins one.
+			m, session, writer := w.mapped(f, size), c.sess.ID(), w.puppet(f)
 			for off := 0; off < size-1<<20; off += 1 << 20 { // all but the first come back at once
-				if m.store(off, strings.Repeat(string(rune('a'+off>>20)), 1<<20)); off == 0 {
+				if writer.do("store", 3, off, 1<<20, 'a'+off>>20); off == 0 {
 					w.ok(unix.Msync(m.b, unix.MS_SYNC))
 				}
 			}
@@ -62,7 +64,7 @@ func TestMappingStopsAtTheLimits(t *testing.T) {
 				t.Errorf("msync: %v", err)
 			}
 
-			m.store(size-1<<20, strings.Repeat("z", 1<<20))
+			writer.do("store", 3, size-1<<20, 1<<20, 'z')
 			e, err := other.Lookup(w.ctx, who, ids.RootInode, "f") // the recall writes that page back
 			w.ok(err)
 			if reader, err := os.Open(path); err == nil {
