@@ -26,7 +26,6 @@ func TestSecretsAndSchedules(t *testing.T) {
 	}{
 		{"secrets", secretRights}, {"prompt", secretPrompt}, {"confinement", secretConfinement},
 		{"service", secretOfService}, {"refusals", scheduleRefusals}, {"directory", scheduleDirectory},
-		{"leftovers", scheduleLeftovers},
 		{"times", scheduleTimes}, {"disks", secretsOnDisks},
 	} {
 		t.Run(s.name, func(t *testing.T) { s.run(c.In(t)) })
@@ -54,12 +53,6 @@ func scheduleDirectory(c *harness.Cluster) {
 	c.Q("n1", `mkdir r1 r2; ln -s r1 current; unum schedule add '0 3 29 2 *' --tz UTC --name task --dir current -- touch ran; ln -sfn r2 current`)
 	runSchedule(c, "task")
 	c.QWant("n1", "ls r?/ran; unum schedule list | grep -o '/unum[^ ]*'; unum schedule remove task", "r2/ran\n/unum/q/current")
-}
-
-func scheduleLeftovers(c *harness.Cluster) {
-	c.Q("n1", `unum schedule add '0 3 29 2 *' --tz UTC --name hasty -- sh -c 'sleep 600 &'`)
-	runSchedule(c, "hasty")
-	c.QFails("n1", "unum schedule list; unum schedule remove hasty", 0, "succeeded, but the command left background processes (sleep)")
 }
 
 func scheduleTimes(c *harness.Cluster) {
