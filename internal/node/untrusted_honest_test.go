@@ -171,3 +171,32 @@ func TestClientUploadResumes(t *testing.T) {
 		t.Error("the block has changed")
 	}
 }
+
+// A restarted daemon rebuilds its predecessor's unanswered batch, and may leave out or add the content of a removed file.
+func TestClientResendsRebuiltBatch(t *testing.T) {
+	r := newTrustRig(t, 1)
+	r.ok(r.stores[0].flush(r.ctx))
+	c := r.liar()
+	create := func(name string) meta.Op {
+		return meta.Op{Kind: meta.OpCreate, Parent: r.home, Name: name, Mode: syscall.S_IFREG | 0o644, Uid: anaUID, Gid: anaUID}
+	}
+	resend := func(ops ...meta.Op) (reply server.ApplyReply, err error) {
+		err = c.call(server.MethodApply, server.ApplyRequest{Caller: c.caller, Seq: c.seq, Own: true, Inherited: true, Ops: ops}, &reply)
+		return reply, err
+	}
+	other := create("other")
+	other.Ino = r.home + 1<<20
+	r.ok(c.apply(create("first")))
+	reply, err := resend(meta.Op{Kind: meta.OpDrop, Ino: r.home}, other)
+	if err != nil || len(reply.Results) != 1 || len(reply.Born)+len(reply.Grants) > 0 {
+		t.Errorf("the reply is %+v, %v; want the earlier result without leases", reply, err)
+	}
+	if names, err := r.root.List(r.ctx, r.home); !slices.Equal(names, []string{"first"}) {
+		t.Errorf("the directory has %q, %v", names, err)
+	}
+
+	c.refused("chown", c.apply(meta.Op{Kind: meta.OpSetAttr, Ino: r.home, Mask: meta.SetUid}))
+	if _, err := resend(other); !errs.Has(err, errs.Stale) {
+		t.Errorf("a denied batch counts as committed: %v", err)
+	}
+}

@@ -118,7 +118,7 @@ func (fl *flusher) resend(ctx context.Context, req vfs.Request, first session.St
 		r, at, _, err := fl.sess.Apply(ctx, req, first, nf.parts[0], session.Options{Flush: true, Local: &nf.seq})
 		if err != nil {
 			switch errs.ClassOf(err) {
-			case errs.Invalid, errs.TooLarge, errs.Corrupt: // it will never be taken
+			case errs.Invalid, errs.TooLarge, errs.Corrupt, errs.Permission: // it will never be taken
 				fl.sess.Lose(first.Epoch, "changes of names are refused: "+err.Error())
 			}
 			return err

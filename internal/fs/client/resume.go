@@ -148,7 +148,7 @@ func (bl *backlog) redoName(op *meta.Op) {
 func (fl *flusher) replay(s session.State) {
 	ctx, cancel := fl.sess.Bounded(context.Background())
 	defer cancel()
-	for fl.sess.Epoch() == s.Epoch {
+	for logged := false; fl.sess.Epoch() == s.Epoch; logged = true {
 		err := fl.flushIn(ctx, vfs.Request{}, s)
 		if err == nil {
 			break
@@ -156,6 +156,9 @@ func (fl *flusher) replay(s session.State) {
 		if ctx.Err() != nil {
 			fl.sess.Lose(s.Epoch, "what the daemon had done when it was killed could not be shipped: "+err.Error())
 			return
+		}
+		if !logged {
+			fl.cfg.Log.Warn("programs wait, because the previous daemon's changes cannot be flushed", "err", err)
 		}
 		clock.Sleep(ctx, session.RetryMost)
 	}

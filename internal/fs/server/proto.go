@@ -318,6 +318,8 @@ type ApplyRequest struct {
 	Commit     *Commit     `cbor:"14,keyasint,omitempty"` // all or nothing; Ops may be empty, and of the options only Stored counts
 
 	At clock.Instant `cbor:"15,keyasint,omitempty"` // when the client last checked Ops for refused changes; see meta.Command
+	// Inherited says that the client's previous process may have sent other operations with the same effect under Seq.
+	Inherited bool `cbor:"19,keyasint,omitempty"`
 
 	pins map[ids.Inode]func(clock.Instant) []lease.Effect // at the leader: see leaseManager.pinWriteLease
 }

@@ -80,8 +80,8 @@ func resultError(r *meta.Result) error { return errs.E(errs.Class(r.Err), "", ""
 func (r *request) repeat(ctx context.Context, q *ApplyRequest, done *meta.Results) (reply ApplyReply, err error) {
 	n := len(done.Ops)
 	if n > len(q.Ops) || !bytes.Equal(done.Fingerprint, meta.Fingerprint(q.Ops[:n], q.Commit != nil)) || q.Own && n != len(q.Ops) {
-		if r.ss.isVisitor() && !q.Own && q.Commit == nil { // a restarted daemon knows only the last operation
-			return ApplyReply{Results: done.Ops}, nil
+		if q.Commit == nil && (q.Inherited || r.ss.isVisitor() && !q.Own) { // a site that runs release 0.5 does not set Inherited
+			return r.repeatInherited(q, done.Ops)
 		}
 		return reply, meta.NotPermitted(fmt.Sprintf("sequence number %d was used for another request", q.Seq))
 	}
@@ -95,6 +95,15 @@ func (r *request) repeat(ctx context.Context, q *ApplyRequest, done *meta.Result
 		}
 	}
 	return reply, r.applied(ops, reply.Results, cached)
+}
+
+// repeatInherited answers a restarted daemon, which has rebuilt a request from its journal or knows only the last
+// operation. The results do not belong to q's operations, so the leader derives no lease and no path from them.
+func (r *request) repeatInherited(q *ApplyRequest, results []meta.Result) (ApplyReply, error) {
+	if i := slices.IndexFunc(results, func(res meta.Result) bool { return meta.IsDenial(errs.Class(res.Err)) }); i >= 0 && q.Own {
+		return ApplyReply{}, r.refuseFlush(resultError(&results[i]))
+	}
+	return ApplyReply{Results: results}, nil
 }
 
 // applied records the new names and the first denial among the results.

@@ -227,6 +227,7 @@ func (s *Session) Apply(ctx context.Context, req vfs.Request, first State, ops [
 			q.Relinquish, q.Want = o.Relinquish, o.Want
 		}
 		r, q.At = server.ApplyReply{}, clock.Now()
+		q.Inherited = o.Resent.Seq != 0 || o.Local != nil && o.Local.Inherited
 		flushed := o.flushed(ops)
 		if err = s.hooks.Vet(req, first, flushed, ops[len(flushed):]); err != nil {
 			return r, st, false, err
