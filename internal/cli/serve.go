@@ -140,6 +140,7 @@ func serve(ctx context.Context, c node.Config, super daemon.Notifier, news strin
 	if err != nil {
 		return err
 	}
+	clock.UseCluster(n.ClusterClock())
 	tell := func(lines ...string) {
 		if err := super.Tell(lines...); err != nil {
 			c.Log.Warn("cannot notify the supervisor", "err", err)

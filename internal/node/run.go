@@ -29,6 +29,9 @@ func (n *Node) parts() []part {
 			part{"finalize", n.finalizer.Run})
 	}
 	ps = append(ps, part{"addresses", n.addrs.Run}, part{"unknown peers", n.gate.Identify}, part{"leave", n.leaver.RunRecord})
+	if n.file.Role != state.RoleWitness {
+		ps = append(ps, part{"cluster time", n.followClusterTime})
+	}
 	if n.file.Role == state.RoleClient {
 		ps = append(ps, n.client.parts()...)
 	}

@@ -6,7 +6,8 @@
 // and tokens and a job's start time. Timers use Go's own clock.
 //
 // Clock has two implementations: Real, and Shifted, which a lab adjusts while the daemon runs.
-// Now and Wall read the process's clock, which is Real unless Use replaced it.
+// Now and Wall read the process's clock, which is Real unless Use replaced it. Cluster reads the time
+// of day with which shared files are stamped.
 package clock
 
 import (

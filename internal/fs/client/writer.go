@@ -171,4 +171,4 @@ func (in *inode) killPriv(p *journal.Pending, by vfs.Request) {
 }
 
 // now is the time an operation is stamped with.
-func now() int64 { return clock.Wall().UnixNano() }
+func now() int64 { return clock.Cluster().UnixNano() }

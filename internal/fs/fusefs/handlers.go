@@ -156,7 +156,7 @@ func (w *worker) Statx(_ <-chan struct{}, in *fuse.StatxIn, out *fuse.StatxOut) 
 
 func (w *worker) SetAttr(_ <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOut) fuse.Status {
 	ino := inode(in.NodeId)
-	s := setAttr(in, time.Now().UnixNano())
+	s := setAttr(in, clock.Cluster().UnixNano())
 	var handle uint64
 	if in.Valid&fuse.FATTR_FH != 0 {
 		handle = in.Fh

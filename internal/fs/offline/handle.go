@@ -148,7 +148,7 @@ func (ht *handleTable) all() []*handle {
 
 // open creates a handle.
 func (v *volume) open(req vfs.Request, id ids.Inode, flags uint32, below *clientHandle) uint64 {
-	h := &handle{id: id, flags: flags, opened: clock.Wall()}
+	h := &handle{id: id, flags: flags, opened: clock.Cluster()}
 	h.below.Store(below)
 	v.local.Cache.Opened(id, 1)
 	if old := v.handles.add(req, h); old != nil {

@@ -69,7 +69,7 @@ func openVolume(t *Tree, id ids.Volume, left []*fusefs.Slot) (v *volume, err err
 	v.handles.init(cfg.Memory)
 	v.locks.memory = cfg.Memory
 	v.local, err = localcopy.Open(localcopy.Config{Volume: id, Remote: v.cluster, FS: cfg.FS, Dir: t.dirOf(id), User: cfg.User, Machine: cfg.Machine,
-		Rights: cfg.Rights, Pinned: v.locks.unconfirmed, Limit: cfg.Limit, Redo: cfg.Memory.Log(redoOwner | uint64(id)), Now: clock.Wall, Log: v.log})
+		Rights: cfg.Rights, Pinned: v.locks.unconfirmed, Limit: cfg.Limit, Redo: cfg.Memory.Log(redoOwner | uint64(id)), Now: clock.Cluster, Log: v.log})
 	if err != nil {
 		return nil, err
 	}

@@ -149,7 +149,7 @@ func (f *folder) file(ino ids.Inode) error {
 		f.packed = append(f.packed, meta.FileVersion{Ino: ino})
 		return nil
 	}
-	if err == nil && time.Duration(clock.Wall().UnixNano()-a.Ctime).Abs() < f.upkeep.cfg.FoldAfter { // if its clock was ahead, sooner
+	if err == nil && time.Duration(clock.Cluster().UnixNano()-a.Ctime).Abs() < f.upkeep.cfg.FoldAfter { // if its clock was ahead, sooner
 		f.again = true
 		return nil
 	}

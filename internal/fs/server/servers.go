@@ -66,7 +66,7 @@ func (s *Servers) Add(g ids.Group, r Replica, state State, b Blocks) {
 	if g != ids.RootGroup { // every fence begins there
 		x.cfg.Missed = s.Missed
 	}
-	x.abandoned.Store(clock.Wall().UnixNano()) // what an earlier process has applied is unknown
+	x.abandoned.Store(clock.Cluster().UnixNano()) // what an earlier process has applied is unknown
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.by[g] = x
@@ -103,7 +103,7 @@ func (s *Servers) Nudge(g ids.Group) {
 // for long.
 func (s *Servers) Abandoned(g ids.Group) {
 	if x := s.of(g); x != nil {
-		x.abandoned.Store(clock.Wall().UnixNano())
+		x.abandoned.Store(clock.Cluster().UnixNano())
 	}
 }
 

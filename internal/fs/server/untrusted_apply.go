@@ -200,7 +200,7 @@ func (n *clientNode) beginApply(q *ApplyRequest) (end func(), err error) {
 // checkPaths checks that the user can reach all inodes that a request names. With an error it returns the index
 // of the operation.
 func (r *request) checkPaths(ctx context.Context, q *ApplyRequest, repeated bool) (i int, err error) {
-	latest := clock.Wall().Add(maxClockLead).UnixNano()
+	latest := clock.Cluster().Add(maxClockLead).UnixNano()
 	err = r.view(ctx, func(v *userView) error {
 		if v.strict = q.Commit != nil; v.strict {
 			for _, g := range q.Commit.Guards {

@@ -86,7 +86,7 @@ func (x *watchHub) recordAbandoned(id ids.Session) {
 		if len(x.abandoned) == maxAbandoned {
 			x.forgotten, x.abandoned = max(x.forgotten, x.abandoned[0].at), x.abandoned[1:]
 		}
-		x.abandoned = append(x.abandoned, abandonment{id, reach, clock.Wall().UnixNano()})
+		x.abandoned = append(x.abandoned, abandonment{id, reach, clock.Cluster().UnixNano()})
 	}
 }
 

@@ -7,8 +7,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"syscall"
-	"time"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/client"
@@ -229,7 +229,7 @@ func (t *Tree) modify(req vfs.Request, d *draft, fh, off, end uint64, appends bo
 	for i := off / copies.ChunkSize; i*copies.ChunkSize < end; i++ {
 		d.changed[i] = true
 	}
-	now := max(time.Now().UnixNano(), d.copy.Record().Attr.Ctime+1)
+	now := max(clock.Cluster().UnixNano(), d.copy.Record().Attr.Ctime+1)
 	d.ctime.Store(now)
 	d.slot[draftMtime].Store(uint64(now))
 	d.slot[draftFlags].And(^flagTimed)

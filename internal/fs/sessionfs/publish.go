@@ -6,8 +6,8 @@ import (
 	"errors"
 	"slices"
 	"sync"
-	"time"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/fs/client/opctx"
@@ -120,7 +120,7 @@ func upload(ctx context.Context, batch *client.Batch, d *draft, chunks []uint64,
 
 // operations returns those that publish the draft over a file with attributes a.
 func (t *Tree) operations(ctx context.Context, d *draft, a *meta.Attr, cut, size uint64, extents []meta.Extent) ([]meta.Op, error) {
-	now, mtime := time.Now().UnixNano(), d.mtime()
+	now, mtime := clock.Cluster().UnixNano(), d.mtime()
 	if !d.has(flagTimed) && a.Mtime != d.copy.Record().Attr.Mtime { // it replaces a version that may be younger
 		mtime = max(mtime, a.Ctime+1)
 	}

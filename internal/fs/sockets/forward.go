@@ -58,7 +58,7 @@ func (s *Service) prune(ctx context.Context, dir ids.Inode) {
 		ended := err == nil && state.Finished()
 		if errs.Has(err, errs.NotFound) {
 			a, err := s.cfg.Files.Lookup(ctx, dir, name)
-			ended = err == nil && clock.Wall().Sub(time.Unix(0, a.Btime)) > keepUnsure
+			ended = err == nil && clock.Cluster().Sub(time.Unix(0, a.Btime)) > keepUnsure
 		}
 		if ended {
 			_ = s.cfg.Files.Remove(ctx, dir, name)

@@ -42,7 +42,7 @@ func (s *Service) Arriving(job ids.Job, left clock.Instant, stays []change.Stay,
 func (s *Service) Stays(job ids.Job, self ids.Node) []change.Stay {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	here, earlier := change.Stay{Node: self, To: clock.Now(), Wall: clock.Wall().UnixNano()}, []change.Stay(nil)
+	here, earlier := change.Stay{Node: self, To: clock.Now(), Wall: clock.Cluster().UnixNano()}, []change.Stay(nil)
 	if a := s.arrivals[job]; a != nil {
 		here.From, earlier = a.restored, a.stays
 	}
@@ -52,7 +52,7 @@ func (s *Service) Stays(job ids.Job, self ids.Node) []change.Stay {
 // recent drops the stays whose events no history has. After a reboot, their instants would stand for other events.
 func recent(stays []change.Stay) []change.Stay {
 	return slices.DeleteFunc(slices.Clone(stays[max(0, len(stays)-change.MaxStays):]), func(s change.Stay) bool {
-		return clock.Wall().Sub(time.Unix(0, s.Wall)) > change.KeepFor
+		return clock.Cluster().Sub(time.Unix(0, s.Wall)) > change.KeepFor
 	})
 }
 

@@ -224,7 +224,7 @@ func (f *follower) answered(q *server.WatchRequest, r *server.WatchReply, added 
 	since := map[ids.Inode]int64{}
 	for i, w := range added {
 		if w.since != 0 {
-			since[q.Add[i].Ino] = clock.Wall().Add(w.since.Sub(clock.Now())).UnixNano()
+			since[q.Add[i].Ino] = clock.Cluster().Add(w.since.Sub(clock.Now())).UnixNano()
 		}
 		w.sent = true
 	}
@@ -238,7 +238,7 @@ func (f *follower) learn(ctx context.Context, since map[ids.Inode]int64, complet
 	if len(inos) == 0 {
 		return nil
 	}
-	until := clock.Wall().Add(-complete).UnixNano()
+	until := clock.Cluster().Add(-complete).UnixNano()
 	now, err := f.catchUp(ctx, inos, func(now *model) *difference {
 		return compare(now.without(func(ino ids.Inode) int64 {
 			if complete == 0 || since[ino] == 0 {

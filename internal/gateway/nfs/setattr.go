@@ -84,7 +84,7 @@ func (n *newAttrs) readTime(r *xdr.Reader, bit uint32) (int64, status) {
 	n.Mask |= bit
 	if ofClient := r.Bool(); !ofClient {
 		n.now |= bit
-		return clock.Wall().UnixNano(), ok
+		return clock.Cluster().UnixNano(), ok
 	}
 	sec, nsec := int64(r.Uint64()), int64(r.Uint32())
 	if nsec >= second {

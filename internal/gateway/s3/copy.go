@@ -82,7 +82,7 @@ func (c *call) copyObject(ctx context.Context) error {
 	var result copyResult
 	switch target, _, _ := c.bucket.find(ctx, c.key); { // newObject reports what is wrong with the target
 	case c.key.isDir && s.Size == 0:
-		result, err = copied(record{ETag: emptyMD5, Mtime: clock.Wall().UnixNano()}), c.putDirectory(ctx, headers)
+		result, err = copied(record{ETag: emptyMD5, Mtime: clock.Cluster().UnixNano()}), c.putDirectory(ctx, headers)
 	case target.ID == s.file.ID && target.Nlink == 1 && algorithm == "" && !c.conditional() &&
 		c.bucket.withACL(target.Mode, c.writeACL()) == target.Mode:
 		result, err = c.replaceHeaders(ctx, s.object, headers)

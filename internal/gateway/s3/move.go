@@ -32,14 +32,14 @@ func (c *call) mayBeMoving() bool {
 // ownCopyTime returns record.OwnCopy for the object that the request writes now.
 func (c *call) ownCopyTime() int64 {
 	if c.ontoItself && c.mayBeMoving() {
-		return clock.Wall().UnixNano()
+		return clock.Cluster().UnixNano()
 	}
 	return 0
 }
 
 // checkNotMovedOntoItself refuses the deletion that would end a move of f onto itself.
 func (c *call) checkNotMovedOntoItself(ctx context.Context, f sharefs.File) error {
-	recent := func(t int64) bool { return clock.Wall().Sub(time.Unix(0, t)).Abs() < moveWindow }
+	recent := func(t int64) bool { return clock.Cluster().Sub(time.Unix(0, t)).Abs() < moveWindow }
 	if !c.mayBeMoving() || !recent(f.Ctime) { // most deletions need not read the record
 		return nil
 	}

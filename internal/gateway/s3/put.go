@@ -57,7 +57,7 @@ func (d *draft) receive(ctx context.Context, p payload) error {
 
 // record describes what has been written.
 func (d *draft) record(headers map[string]string) record {
-	r := record{Size: d.size, Mtime: clock.Wall().UnixNano(), Checksum: d.summer.sum(), Headers: headers}
+	r := record{Size: d.size, Mtime: clock.Cluster().UnixNano(), Checksum: d.summer.sum(), Headers: headers}
 	if d.md5 != nil {
 		r.ETag = hex.EncodeToString(d.md5.Sum(nil))
 	}

@@ -144,7 +144,7 @@ func (b bucket) describe(ctx context.Context, f sharefs.File) (object, error) {
 // seal stores a file's record with a bound on its ctime. Storing it moves the ctime, so the bound is a guess.
 func (b bucket) seal(ctx context.Context, f sharefs.File, r record) (sharefs.File, error) {
 	for slack := minSealSlack; slack < maxSealSlack; slack *= 8 {
-		r.Sealed = max(clock.Wall().UnixNano(), f.Ctime) + int64(slack)
+		r.Sealed = max(clock.Cluster().UnixNano(), f.Ctime) + int64(slack)
 		err := b.view.SetXattr(ctx, f.ID, recordName, r.encode())
 		if err == nil {
 			f, err = b.view.Stat(ctx, f.ID)

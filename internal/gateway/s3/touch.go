@@ -23,7 +23,7 @@ func (b bucket) touch(ctx context.Context, o object) (object, error) {
 	if err := b.view.SetXattr(ctx, o.file.ID, recordName, o.encode()); err != nil {
 		return o, err
 	}
-	o.Mtime = touched(o.Mtime, clock.Wall().UnixNano())
+	o.Mtime = touched(o.Mtime, clock.Cluster().UnixNano())
 	f, err := b.view.Touch(ctx, o.file.ID, o.Mtime, o.describes)
 	if err != nil {
 		return o, err

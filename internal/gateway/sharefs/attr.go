@@ -44,7 +44,7 @@ func (v *View) SetAttr(ctx context.Context, id ID, s vfs.SetAttr, now uint32) (F
 	if s.Mask&setOwner != 0 || s.Mask&meta.SetSize != 0 && !v.isRoot() {
 		s.Mask |= meta.KillPriv
 	}
-	t := clock.Wall().UnixNano()
+	t := clock.Cluster().UnixNano()
 	if now&meta.SetAtime != 0 {
 		s.Atime = t
 	}

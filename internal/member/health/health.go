@@ -138,7 +138,7 @@ var table = []Kind{
 	{ReserveUsed, Warning, "the disk was full, and the space reserved for the Raft logs is in use", "free space on the disk: the daemon stops when its logs cannot be written"},
 	{NoAuthority, Warning, "this voter cannot sign certificates: its copy of the certificate authority's key is missing, damaged or no longer private", "check that it can reach the other voters, from which it fetches the key; if no node has it, restore identity/ca.key from a backup"},
 	{CertificateEnds, Warning, "this node's certificate expires soon or has expired, and has not been renewed", "check that this node can reach a node that stores the cluster state"},
-	{ClockDiffers, Warning, "the clock of a node differs from the others' by more than a second: file and job timestamps are wrong; beyond a day, nodes may fail to connect", "correct the clock, and keep it synchronised with an NTP client, such as chrony"},
+	{ClockDiffers, Warning, "the clock of a node differs from the others' by more than a second: the times of its jobs and local files are wrong; beyond a day, nodes may fail to connect", "correct the clock, and keep it synchronised with an NTP client, such as chrony"},
 	{ReplicaBehind, Warning, "a replica has yet to apply much of what its group has committed", "wait; if it does not catch up, that node's disk or processor is too slow"},
 	{LogLong, Warning, "the log of a group is much longer than it should be", "wait; if it keeps growing, check why a replica is not keeping up"},
 	{DescriptorsLow, Warning, "the daemon is close to its limit of open files", "raise the limit of open files (ulimit -n, or LimitNOFILE= in the unit) and restart unum"},

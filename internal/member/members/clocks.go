@@ -47,6 +47,8 @@ type Clocks struct {
 	// Every is the interval of Run. Only tests change it.
 	Every time.Duration
 
+	cluster *clock.Corrected
+
 	mu    sync.Mutex
 	apart map[ids.Node]time.Duration
 }
@@ -56,7 +58,7 @@ func NewClocks(cfg ClocksConfig) *Clocks {
 	cfg.RPC.Handle(MethodClock, func(context.Context, ids.Node, []byte, []byte) (any, []byte, error) {
 		return clockReply{cfg.Clock.Wall().UnixNano()}, nil, nil
 	})
-	return &Clocks{cfg: cfg, Every: defaultClockEvery}
+	return &Clocks{cfg: cfg, Every: defaultClockEvery, cluster: clock.NewCorrected(cfg.Clock)}
 }
 
 // Offsets returns how far the other nodes' clocks are ahead of this one's. It is only for reports to people.

@@ -187,7 +187,7 @@ func judge(v1 []string, v2 string, controllers []string) (bool, string) {
 const maxOffset = health.ClockApart
 
 func (m *Machine) clock(context.Context) []Finding {
-	f := Finding{Code: "clock", Severity: Wanted, Effect: "file timestamps differ between nodes, so make may rebuild too much or too little; if the clock is more than a day off, certificates are rejected",
+	f := Finding{Code: "clock", Severity: Wanted, Effect: "local files get other times than those in /unum, so make may rebuild too much or too little; if the clock is more than a day off, certificates are rejected",
 		Remedy: "timedatectl set-ntp true, or apt-get install chrony"}
 	var tx unix.Timex
 	state, err := unix.Adjtimex(&tx)
@@ -208,7 +208,7 @@ func (m *Machine) clock(context.Context) []Finding {
 
 func (m *Machine) offsets() Finding {
 	f := Finding{Code: "clock-offset", Severity: Wanted, OK: true, Text: fmt.Sprintf("the clocks of %d other nodes agree with this one's", len(m.Clocks)),
-		Effect: "file timestamps differ between nodes, so make may rebuild too much or too little", Remedy: "synchronise the clocks of these nodes: timedatectl set-ntp true"}
+		Effect: "local files get other times than those in /unum, so make may rebuild too much or too little", Remedy: "synchronise the clocks of these nodes: timedatectl set-ntp true"}
 	var off []string
 	for n, d := range m.Clocks {
 		if d.Abs() > maxOffset {

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/unum-os/unum/internal/auth/idmap"
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
@@ -305,7 +306,7 @@ func (sv *Service) Create(ctx context.Context, req *api.CreateVolumeRequest) (*a
 	}
 	ctx, cancel := context.WithTimeout(ctx, finishLimit)
 	defer cancel()
-	who, now := api.Peer(ctx), time.Now().UnixNano()
+	who, now := api.Peer(ctx), clock.Cluster().UnixNano()
 	if _, err := sv.cfg.Files.SetAttr(ctx, vfs.Request{}, v.ID.Root(), 0, vfs.SetAttr{Mask: meta.SetUid | meta.SetGid | meta.SetAtime | meta.SetMtime,
 		Uid: who.UID, Gid: who.GID, Atime: now, Mtime: now}); err != nil {
 		return cut(err)

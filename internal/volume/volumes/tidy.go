@@ -53,7 +53,7 @@ func NewTidier(db *pebble.DB, log *slog.Logger) *Tidier {
 func (t *Tidier) Moved(files []meta.Folded) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	now := clock.Wall().UnixNano()
+	now := clock.Cluster().UnixNano()
 	for _, f := range files {
 		if time.Duration(now-f.Ctime).Abs() < tidyFresh {
 			continue

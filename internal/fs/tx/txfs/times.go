@@ -23,7 +23,7 @@ type timeline struct {
 
 // newTimeline collects the times in the operations of all volumes.
 func (v *View) newTimeline() (l timeline) {
-	now := clock.Wall().UnixNano()
+	now := clock.Cluster().UnixNano()
 	for _, vol := range v.volumes {
 		for op := range vol.logged {
 			for _, t := range [...]int64{op.Time, op.Atime, op.Mtime} {
@@ -35,7 +35,7 @@ func (v *View) newTimeline() (l timeline) {
 	}
 	slices.Sort(l.times)
 	l.times = slices.Compact(l.times)
-	l.end = clock.Wall().UnixNano()
+	l.end = clock.Cluster().UnixNano()
 	return l
 }
 

@@ -69,7 +69,7 @@ type View struct {
 	doom   context.CancelCauseFunc
 	stores sync.WaitGroup
 	nonce  ids.BlockName // of placeholders
-	began  int64         // by clock.Wall, in Unix nanoseconds
+	began  int64         // by clock.Cluster, in Unix nanoseconds
 
 	timeline timeline // set by Parts
 
@@ -99,7 +99,7 @@ var _ vfs.Tree = (*View)(nil)
 // New returns a view that the end of ctx dooms. The caller closes it.
 func New(ctx context.Context, cfg Config) *View {
 	v := &View{cfg: cfg, volumes: map[ids.Volume]*volume{}, handles: map[uint64]*handle{}, locks: map[ids.Inode][]meta.Lock{}, runs: map[ids.Inode]*run{},
-		origins: map[ids.Inode][]place{}, began: clock.Wall().UnixNano()}
+		origins: map[ids.Inode][]place{}, began: clock.Cluster().UnixNano()}
 	v.ctx, v.doom = context.WithCancelCause(ctx)
 	rand.Read(v.nonce[:])
 	return v

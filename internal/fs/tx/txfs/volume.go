@@ -138,7 +138,7 @@ func (vol *volume) lookup(dir ids.Inode, name string) (meta.Attr, error) {
 
 // apply does an operation on the draft, and keeps what the commit needs. It returns the inode that was acted on.
 func (vol *volume) apply(op meta.Op) (meta.Attr, error) {
-	op.Time = clock.Wall().UnixNano()
+	op.Time = clock.Cluster().UnixNano()
 	res, err := vol.draft.Apply(op)
 	if err == nil {
 		err = vol.view.fatal(vol.noteOp(&op, res.Attrs))
