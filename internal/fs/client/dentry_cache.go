@@ -199,14 +199,22 @@ func (kc *kernelCache) mayPromise(d *inode) bool {
 		(d.names.promised.ended == 0 || clock.Now().Sub(d.names.promised.ended) > aloneAgain)
 }
 
-// promiseName lets the kernel cache the name that the reply e resolves, if it may.
+// promiseName lets the kernel cache the name that the reply e resolves, if it may. A mount entry is promised only when
+// it has been crossed.
 func (kc *kernelCache) promiseName(req vfs.Request, d *inode, name string, e *vfs.Entry) {
+	if e.Attr.Volume == 0 {
+		kc.promiseNameOf(req, d, name, e.Attr.Ino, e)
+	}
+}
+
+// promiseNameOf lets the kernel cache the reply e for as long as the name belongs to ino.
+func (kc *kernelCache) promiseNameOf(req vfs.Request, d *inode, name string, ino ids.Inode, e *vfs.Entry) {
 	if req.InProcess {
 		return
 	}
 	e.Lapsed = clock.Instant(kc.lapsed.Load())
 	d.mu.Lock()
-	if !d.holds(kc.sess, server.Read) || d.names.entries[name].ino != e.Attr.Ino || e.Attr.Volume != 0 {
+	if !d.holds(kc.sess, server.Read) || d.names.entries[name].ino != ino {
 		d.mu.Unlock()
 		return
 	}
@@ -477,11 +485,12 @@ func (kc *kernelCache) onMoved(_ context.Context, _ ids.Node, req []byte) (any, 
 }
 
 // nameChanged tells the kernel that the daemon itself has created or removed a name.
-func (kc *kernelCache) nameChanged(dir ids.Inode, name string) {
+func (kc *kernelCache) nameChanged(ctx context.Context, dir ids.Inode, name string) {
 	k := kc.mount.Load()
 	if k == nil {
 		return
 	}
+	kc.awaitPromise(ctx, kc.inodes.get(dir), name)
 	_, err := (*k).InvalidateInode(dir, 0, 0)
 	if err := errors.Join(err, (*k).ExpireName(dir, name)); err != nil {
 		kc.cfg.Log.Warn("the kernel may use a stale entry for a mount point", "directory", uint64(dir), "err", err)

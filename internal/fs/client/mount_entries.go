@@ -54,7 +54,7 @@ func (t *Tree) Mount(ctx context.Context, req vfs.Request, dir ids.Inode, name s
 		e, err := c.make(ctx, req, meta.Op{Parent: dir, Name: name, Mode: syscall.S_IFDIR | 0o755, Volume: v})
 		if err == nil {
 			c.kernel.forget(e.Attr.Ino, 1)
-			c.kernel.nameChanged(dir, name)
+			c.kernel.nameChanged(ctx, dir, name)
 			return e.Attr.Ino, nil
 		}
 		if a, lerr := c.names.stat(ctx, req, dir, name); errs.Has(err, errs.Exists) && lerr == nil && a.Volume == v {
@@ -86,7 +86,7 @@ func (t *Tree) Unmount(ctx context.Context, v ids.Volume, ino, dir ids.Inode, na
 				err = errs.NotFound.Err() // it was moved at that moment
 			case err == nil:
 				err = c.namespace.remove(ctx, vfs.Request{}, meta.Op{Kind: meta.OpRmdir, Parent: dir, Name: name, Volume: v})
-				c.kernel.nameChanged(dir, name)
+				c.kernel.nameChanged(ctx, dir, name)
 			}
 			if !errs.Has(err, errs.NotFound) && !errs.Has(err, errs.Busy) || ctx.Err() != nil {
 				return err

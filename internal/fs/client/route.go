@@ -60,7 +60,12 @@ func (t *Tree) Lookup(ctx context.Context, req vfs.Request, parent ids.Inode, na
 		if err != nil || e.Attr.Volume == 0 {
 			return e, err
 		}
-		return t.cross(ctx, req, c, e)
+		// The promise follows the crossing, which may wait for the other volume; a recall of parent waits for the promise.
+		root, err := t.cross(ctx, req, c, e)
+		if err == nil && root.Attr.Ino != e.Attr.Ino && !t.hidden(ctx, root.Attr.Ino) {
+			c.kernel.promiseNameOf(req, c.inodes.get(parent), name, e.Attr.Ino, &root)
+		}
+		return root, err
 	})
 }
 

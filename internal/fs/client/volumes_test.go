@@ -197,6 +197,49 @@ func TestVolumesAreOneTree(t *testing.T) {
 	w.ok(a.Rmdir(w.ctx, who, root, "w"))
 }
 
+// The kernel may cache a volume's name until this node or another moves or removes the mount entry.
+func TestVolumeNameIsCached(t *testing.T) {
+	t.Parallel()
+	const v = ids.Volume(3)
+	w := newWoods(t, v)
+	a, b := w.tree(2), w.tree(3)
+	k := &naming{kern: kern{func(ids.Inode) {}}}
+	a.root.SetKernel(k)
+	mount := func(name string) (dir, entry ids.Inode) {
+		d, err := a.Mkdir(w.ctx, who, ids.RootInode, name, 0o755)
+		w.ok(err)
+		entry, err = a.Mount(w.ctx, who, d.Attr.Ino, name, v)
+		w.ok(err)
+		if e, err := a.Lookup(w.ctx, who, d.Attr.Ino, name); err != nil || e.Attr.Ino != v.Root() || e.Named == 0 {
+			t.Fatalf("the name %q is not promised: %+v, %v", name, e, err)
+		}
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		k.expired = nil
+		return d.Attr.Ino, entry
+	}
+	for name, change := range map[string]func(dir, entry ids.Inode, name string) error{
+		"moved there":   func(dir, _ ids.Inode, name string) error { return b.Rename(w.ctx, who, dir, name, dir, "new", 0) },
+		"removed there": func(dir, entry ids.Inode, name string) error { return b.Unmount(w.ctx, v, entry, dir, name) },
+		"removed here":  func(dir, entry ids.Inode, name string) error { return a.Unmount(w.ctx, v, entry, dir, name) },
+	} {
+		dir, entry := mount(name)
+		if w.ok(change(dir, entry, name)); !k.has(name) {
+			t.Errorf("the kernel still uses the name %q", name)
+		}
+	}
+
+	// If the entry outlasts its volume, the root becomes stale, which makes the kernel look the name up again.
+	dir, entry := mount("left")
+	w.gone.Store(v, true)
+	a.Drop(v)
+	_, err := a.GetAttr(w.ctx, who, v.Root())
+	w.refused(err, errs.NotFound)
+	if e, err := a.Lookup(w.ctx, who, dir, "left"); err != nil || e.Attr.Ino != entry || e.Named != 0 {
+		t.Errorf("the entry of a deleted volume: %+v, %v", e, err)
+	}
+}
+
 // Of a volume that is gone the kernel keeps nothing.
 func TestDroppedVolumeLeavesTheKernel(t *testing.T) {
 	const v, files = ids.Volume(1), 100

@@ -89,6 +89,7 @@ func (t *Tree) Lookup(ctx context.Context, req vfs.Request, parent ids.Inode, na
 		return t.Status.GetAttr(ctx, req, StatusRoot)
 	}
 	e, err := t.of(parent).Lookup(ctx, req, parent, name)
+	err = t.staleIfDemoted(ctx, parent, err)
 	if isSnapshotDir(parent, name) && errs.Has(err, errs.NotFound) {
 		return t.Snapshots.Lookup(ctx, req, parent, name)
 	}
@@ -102,6 +103,20 @@ func (t *Tree) Lookup(ctx context.Context, req vfs.Request, parent ids.Inode, na
 		}
 	}
 	return e, err
+}
+
+// staleIfDemoted replaces the refusal to use a mirror's live files. The kernel may have cached the volume's name before
+// the volume became a mirror, and ESTALE makes it look the whole path up again.
+func (t *Tree) staleIfDemoted(ctx context.Context, ino ids.Inode, err error) error {
+	if !errs.Has(err, errs.Unauthorized) || t.MirrorRoot == nil || ino >= ids.Synthetic {
+		return err
+	}
+	root, rootErr := t.MirrorRoot(ctx, ino.Volume())
+	if rootErr != nil {
+		return err
+	}
+	t.Forget(root.Attr.Ino, 1)
+	return errs.E(errs.Stale, "", "", "the volume has become a mirror")
 }
 
 // Forget counts the kernel's lookups down.
@@ -216,7 +231,8 @@ func (t *Tree) Readlink(ctx context.Context, req vfs.Request, ino ids.Inode) (st
 
 // Open opens a file.
 func (t *Tree) Open(ctx context.Context, req vfs.Request, ino ids.Inode, flags uint32, killPriv bool) (vfs.Opened, error) {
-	return t.of(ino).Open(ctx, req, ino, flags, killPriv)
+	o, err := t.of(ino).Open(ctx, req, ino, flags, killPriv)
+	return o, t.staleIfDemoted(ctx, ino, err)
 }
 
 // Read reads content.
@@ -256,7 +272,8 @@ func (t *Tree) Seek(ctx context.Context, req vfs.Request, ino ids.Inode, handle,
 
 // OpenDir opens a directory for listing.
 func (t *Tree) OpenDir(ctx context.Context, req vfs.Request, ino ids.Inode, flags uint32) (vfs.Opened, error) {
-	return t.of(ino).OpenDir(ctx, req, ino, flags)
+	o, err := t.of(ino).OpenDir(ctx, req, ino, flags)
+	return o, t.staleIfDemoted(ctx, ino, err)
 }
 
 // ReadDir lists a directory. An older file of the name @ is left out of the root's: it
