@@ -60,56 +60,6 @@ func (s *state) makeImage(ctx context.Context, node, image string) error {
 	return errs.Wrap(err, "lab: make disk of", node)
 }
 
-// attachLoop puts image on a free loop device that frees itself when its last
-// user (our descriptor, then the mount) is gone.
-func attachLoop(image string) (dev *os.File, err error) {
-	back, err := os.OpenFile(image, os.O_RDWR|unix.O_CLOEXEC, 0)
-	if err != nil {
-		return nil, err
-	}
-	defer back.Close()
-	ctl, err := os.OpenFile("/dev/loop-control", os.O_RDWR, 0)
-	if err != nil {
-		return nil, err
-	}
-	defer ctl.Close()
-	for range 1000 { // each failed round means another process took a device
-		n, err := unix.IoctlRetInt(int(ctl.Fd()), unix.LOOP_CTL_GET_FREE) // adds one when none is free
-		if err != nil {
-			return nil, fmt.Errorf("no free loop device: %w", err)
-		}
-		path := fmt.Sprintf("/dev/loop%d", n)
-		dev, err := os.OpenFile(path, os.O_RDWR, 0)
-		if os.IsNotExist(err) {
-			// Either another lab's down has just removed it, or /dev is not a devtmpfs.
-			if _, err := os.Stat(fmt.Sprintf("/sys/block/loop%d", n)); err == nil {
-				if err := unix.Mknod(path, unix.S_IFBLK|0o660, int(unix.Mkdev(7, uint32(n)))); err != nil && err != unix.EEXIST {
-					return nil, fmt.Errorf("make %s: %w", path, err)
-				}
-			}
-			continue
-		}
-		if errors.Is(err, unix.ENXIO) {
-			continue
-		}
-		if err != nil {
-			return nil, err
-		}
-		cfg := unix.LoopConfig{Fd: uint32(back.Fd())}
-		cfg.Info.Flags = unix.LO_FLAGS_AUTOCLEAR
-		copy(cfg.Info.File_name[:len(cfg.Info.File_name)-1], image)
-		err = unix.IoctlLoopConfigure(int(dev.Fd()), &cfg)
-		if err == nil {
-			return dev, nil
-		}
-		dev.Close()
-		if err != unix.EBUSY && err != unix.ENXIO {
-			return nil, fmt.Errorf("attach %s to %s: %w", image, path, err)
-		}
-	}
-	return nil, fmt.Errorf("attach %s: every free loop device was taken by others", image)
-}
-
 // loopsBelow returns the loop devices whose backing file is below dir.
 func loopsBelow(dir string) ([]string, error) {
 	files, err := filepath.Glob("/sys/block/loop*/loop/backing_file")
@@ -162,7 +112,7 @@ func loopsBefore(name string) []string {
 // dropLoops removes the loop devices that nobody uses and that were not there
 // before. A kernel comes with some (eight, often); more are added by asking for a
 // free one, and would stay: also those that an init asked for and did not live to
-// take. Who just now got one and has not opened it yet asks again (attachLoop).
+// take. Who just now got one and has not opened it yet asks again (loop.Attach).
 func dropLoops(before []string) {
 	ctl, err := os.OpenFile("/dev/loop-control", os.O_RDWR, 0)
 	if err != nil {

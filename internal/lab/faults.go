@@ -5,11 +5,13 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
@@ -85,6 +87,9 @@ func (s *state) signalAll(n *nodeState, sig unix.Signal) error {
 	for again := true; again; {
 		again = false
 		for _, pid := range cgroupPids(dirs) {
+			if slices.Equal(procinfo.StatusOf(pid).Words("Name"), []string{fusefs.SyncHelper}) {
+				continue // it ends itself, so that sync on this machine does not wait for the stopped daemon
+			}
 			if !done[pid] {
 				done[pid], again = true, true
 				if err := unix.Kill(pid, sig); err != nil && err != unix.ESRCH {

@@ -18,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/node/doctor"
 	"github.com/unum-os/unum/internal/sys/cgroup"
+	"github.com/unum-os/unum/internal/sys/loop"
 )
 
 // InitMain is the main function of a lab's inits. Every program that calls Up or
@@ -220,7 +221,7 @@ func setUpNode(spec initSpec) error {
 }
 
 func mountDisk(image, dir string) error {
-	dev, err := attachLoop(image)
+	dev, err := loop.Attach(image)
 	if err != nil {
 		return err
 	}

@@ -87,7 +87,7 @@ func (c *clientParts) openUserFiles(u *usermount.User, kept *fusefs.Keep) (*user
 
 	asUser := userfs.New(sockets.Guard(sessions, socketlive.Ask(c.ep, c.tracker, u, s)), userfs.Config{Account: u.Account, User: u.IDs, Map: u.Map})
 	s.Mount = fusefs.New(fusefs.Config{Dir: c.cfg.Mount, Tree: asUser, Log: c.log("fusefs"), Guard: true, Keep: kept, Unprivileged: true, Passthrough: true,
-		Patience: c.catalog.Patience})
+		Patience: c.catalog.Patience, Sync: s.SyncAll})
 	local.SetKernel(treeKernel{sessions.Attach(s.Mount), func() idmap.Map { return u.Map }})
 	s.Watch = watch.New(watch.Config{Files: s.Files, Mount: s.Mount, Node: s.Offline.Node, Log: c.log("watch"),
 		Store: c.cfg.dir(), Record: datadir.FileWatched, Inherited: kept.Inherited(),

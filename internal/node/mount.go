@@ -112,7 +112,7 @@ func (t *mountParts) open(undo *cleanup, status procfs.Config) (err error) {
 	}
 	shown := rootmode.New(t.sockets.Layer(f.people.Local(t.sessions)), f.tree.Ready)
 	t.fuse = fusefs.New(fusefs.Config{Dir: t.cfg.Mount, Tree: shown, Log: t.log("fusefs"), Guard: true, Keep: f.kept,
-		Device: fusefs.TreeDevice, Passthrough: true, Patience: t.catalog.Patience})
+		Device: fusefs.TreeDevice, Passthrough: true, Patience: t.catalog.Patience, Sync: t.syncAll})
 
 	kernel := t.sessions.Attach(t.fuse)
 	f.tree.SetKernel(treeKernel{kernel, f.people.Map})
@@ -124,6 +124,13 @@ func (t *mountParts) open(undo *cleanup, status procfs.Config) (err error) {
 	t.shared = sharefs.New(sharefs.Config{Files: f.direct.Over(f.rollback), Client: f.tree, MountEntry: t.catalog.MountEntry,
 		Snapshots: snapshot.Config{Look: t.replicas.View, Barrier: t.replicas.Sync, Blocks: t.store.blocks.Client, Waits: waits}})
 	return nil
+}
+
+// syncAll serves sync(2). It does not wait for the patience, because the machine's shutdown and package upgrades call that.
+func (t *mountParts) syncAll(ctx context.Context) error {
+	ctx, cancel := opctx.Bounded(ctx)
+	defer cancel()
+	return errors.Join(t.sessions.AwaitReleased(ctx), t.fs.tree.Settle(ctx), t.fs.remote.Flush(ctx))
 }
 
 // mirrorRoot returns router.Tree.MirrorRoot.

@@ -44,25 +44,21 @@ var kernelSuites = []kernelSuite{
 // is a failure. A kernel from a directory may skip all of these tests.
 var kernelSkips = map[string][]string{
 	// Expiry of cached names.
-	"TestPromisedNames":                {"5.10"},
-	"TestKeptListingIsTakenBack":       {"5.10"},
-	"TestKeptListingOfAMovedDirectory": {"5.10"},
-	"TestListingGoesOnInAnotherHandle": {"5.10"},
-	"TestUnknownCookieIsNoEnd":         {"5.10"},
+	"TestPromisedNames":                {},
+	"TestKeptListingIsTakenBack":       {},
+	"TestKeptListingOfAMovedDirectory": {},
+	"TestListingGoesOnInAnotherHandle": {},
+	"TestUnknownCookieIsNoEnd":         {},
 	// Expiry of cached absences.
-	"TestPromisedAbsence": {"5.10", "6.1", "6.12"},
+	"TestPromisedAbsence": {"6.1", "6.12"},
 	// Shared mappings of direct handles.
-	"TestMappedWriteComesFromCache/direct=true": {"5.10", "6.1"},
-	// mount_setattr, and checkpoints of restartable sequences.
-	"TestJobsOnTwoNodes": {"5.10"},
-	// mount_setattr.
-	"TestSpreadOnTwoNodes": {"5.10"},
+	"TestMappedWriteComesFromCache/direct=true": {"6.1"},
 	// FUSE_TMPFILE.
-	"TestPosix/Tmpfile":             {"5.10"},
-	"TestFilesOnTwoNodes/O_TMPFILE": {"5.10"},
+	"TestPosix/Tmpfile":             {},
+	"TestFilesOnTwoNodes/O_TMPFILE": {},
 	// FUSE_STATX.
-	"TestStat/birth_time":             {"5.10", "6.1"},
-	"TestFilesOnTwoNodes/birth_times": {"5.10", "6.1"},
+	"TestStat/birth_time":             {"6.1"},
+	"TestFilesOnTwoNodes/birth_times": {"6.1"},
 }
 
 // releaseName matches the kernels that are not directories.

@@ -18,6 +18,9 @@ import (
 func (c *Client) GetAttr(ctx context.Context, req vfs.Request, ino ids.Inode) (vfs.Entry, error) {
 	ctx, cancel := c.sess.Bounded(ctx)
 	defer cancel()
+	if err := c.kernel.beginAnswer(ctx, req, ino); err != nil {
+		return vfs.Entry{}, err
+	}
 	e, err := c.leases.getAttr(ctx, req, ino)
 	if err == nil && e.Attr.Mode&syscall.S_IFMT == syscall.S_IFDIR && c.kernel.waitsOut() {
 		err = c.kernel.awaitUnbarred(ctx, c.inodes.get(ino))

@@ -62,6 +62,13 @@ type Kernel interface {
 	// Refresh makes the kernel fetch a regular file's attributes, and returns the size, mode and owners that the
 	// kernel then has.
 	Refresh(ctx context.Context, ino ids.Inode) (meta.Attr, error)
+	// CorrectSize is Refresh for a read that has locked pages. It returns the kernel's size once that is want, or has changed.
+	CorrectSize(ctx context.Context, ino ids.Inode, want uint64) (uint64, error)
+	// OverstateSize makes the kernel's size of a file without cached pages slightly larger than size, once the given threads
+	// have run. The channel is nil, or is closed when a read that has locked the added page has been answered.
+	OverstateSize(ino ids.Inode, size uint64, threads []uint32) (stored <-chan struct{})
+	// WakeFutexes soon makes the threads that wait for a futex in a mapping of the file read it again. It does not block.
+	WakeFutexes(ino ids.Inode)
 	// StalePages reports whether the kernel may leave pages as they were when a
 	// handle that bypasses them writes (before Linux 6.18).
 	StalePages() bool
@@ -234,6 +241,7 @@ func Serve(p Peers, of func(ids.Group) *Client) {
 	callback(server.MethodTakeover, func(c *Client) handler { return c.leases.onTakeover }, server.TakeoverReply{Unknown: true})
 	callback(server.MethodMoved, func(c *Client) handler { return c.kernel.onMoved }, server.Empty{})
 	callback(server.MethodWatched, func(c *Client) handler { return c.backlog.events.onWatched }, server.Empty{})
+	callback(server.MethodRuns, func(c *Client) handler { return c.handles.onRuns }, server.RunningReply{})
 	callback(server.MethodSettle, func(c *Client) handler { return c.flusher.onSettle }, server.Empty{})
 }
 

@@ -565,19 +565,24 @@ func TestLeaderStopsInTheMiddle(t *testing.T) {
 // kern hears of invalidations.
 type kern struct{ f func(ino ids.Inode) }
 
-func (k kern) InvalidateInode(ino ids.Inode, _, _ int64) (bool, error) { k.f(ino); return true, nil }
-func (k kern) StorePages(ids.Inode, uint64, [][]byte) error            { return nil }
-func (k kern) StalePages() bool                                        { return false }
-func (k kern) MapsDirect() bool                                        { return true }
-func (k kern) ExpireName(ids.Inode, string) error                      { return nil }
-func (k kern) ExpiresAbsences() bool                                   { return true }
-func (k kern) Warm([]ids.Inode, uint64) error                          { return nil }
-func (k kern) TimesOutNames() bool                                     { return false }
-func (k kern) ExpiresNames() bool                                      { return false }
-func (k kern) Prune([]ids.Inode) error                                 { return nil }
-func (k kern) Visit(ids.Inode, string) error                           { return nil }
-func (k kern) AwaitWriteBacks(context.Context, ids.Inode) error        { return nil }
-func (k kern) Ending() bool                                            { return false }
+func (k kern) InvalidateInode(ino ids.Inode, _, _ int64) (bool, error)   { k.f(ino); return true, nil }
+func (k kern) StorePages(ids.Inode, uint64, [][]byte) error              { return nil }
+func (k kern) StalePages() bool                                          { return false }
+func (k kern) MapsDirect() bool                                          { return true }
+func (k kern) ExpireName(ids.Inode, string) error                        { return nil }
+func (k kern) ExpiresAbsences() bool                                     { return true }
+func (k kern) Warm([]ids.Inode, uint64) error                            { return nil }
+func (k kern) TimesOutNames() bool                                       { return false }
+func (k kern) ExpiresNames() bool                                        { return false }
+func (k kern) Prune([]ids.Inode) error                                   { return nil }
+func (k kern) Visit(ids.Inode, string) error                             { return nil }
+func (k kern) AwaitWriteBacks(context.Context, ids.Inode) error          { return nil }
+func (k kern) Ending() bool                                              { return false }
+func (k kern) WakeFutexes(ids.Inode)                                     {}
+func (k kern) OverstateSize(ids.Inode, uint64, []uint32) <-chan struct{} { return nil }
+func (k kern) CorrectSize(_ context.Context, _ ids.Inode, want uint64) (uint64, error) {
+	return want, nil
+}
 func (k kern) Refresh(context.Context, ids.Inode) (meta.Attr, error) {
 	return meta.Attr{}, nil
 }

@@ -59,10 +59,11 @@ type inode struct {
 // kernelState is what the kernel caches of an inode.
 type kernelState struct {
 	lookups    uint64
-	transient  uint64         // those of in-process callers, which the next process must not inherit
-	linked     bool           // other nodes may have changed the link count since
-	uncounted  uint32         // removed links that the kernel is about to subtract; see recount
-	sized      bool           // its cached size equals attr.Size, even if it has discarded replies; see syncSize
+	transient  uint64 // those of in-process callers, which the next process must not inherit
+	linked     bool   // other nodes may have changed the link count since
+	uncounted  uint32 // removed links that the kernel is about to subtract; see recount
+	sized      bool   // its cached size equals attr.Size, even if it has discarded replies; see syncSize
+	resizing   resizing
 	changing   int32          // changes in progress; see beginChange
 	rights     rights         // likewise, what it checks permissions against
 	keeps      uint64         // how many more attribute replies must not invalidate its pages; see keepPages
@@ -71,6 +72,7 @@ type kernelState struct {
 	reads      []byteRange    // in progress; the kernel may have locked their pages
 	bypassed   []*fusefs.Slot // see saveBypasses
 	appended   clock.Instant  // when a local program last appended to the file
+	appending  *appendCall    // the latest append, if the kernel may send more parts of it
 }
 
 // xattrState is an inode's cached extended attributes.
@@ -116,6 +118,9 @@ type openState struct {
 	reported bool          // the leader may know that the inode is open here
 	kept     bool          // the volume keeps the inode for this session until the last close; see ensureOpen
 	closing  chan struct{} // set while the last close is being reported; closed afterwards
+
+	lingering  int  // how much of count is due to linger
+	notRunning bool // no other node has run the file since the write lease began; see refuseRunning
 }
 
 // awaitClosed waits until no close is being reported, which the leader could mistake for that of a new

@@ -64,26 +64,6 @@ func (kc *kernelCache) withdraw(ctx context.Context, in *inode, off int64) error
 	}
 }
 
-// syncSize makes the kernel adopt an open file's current size. The kernel may discard a reply that crosses a
-// recall, and reads would then use the old size. Once the size is right under a lease it stays right, because
-// the kernel tracks local changes itself.
-func (kc *kernelCache) syncSize(ctx context.Context, in *inode) {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	k := kc.mount.Load()
-	if in.kernel.sized && (in.kernel.keeps == 0 || in.kernel.rights == rightsOf(&in.attr)) || in.open.count == 0 || k == nil {
-		return
-	}
-	in.mu.Unlock()
-	has, err := (*k).Refresh(ctx, in.ino)
-	in.mu.Lock()
-	if err != nil {
-		kc.cfg.Log.Warn("the kernel may use a stale file size", "inode", uint64(in.ino), "err", err)
-		return
-	}
-	in.kernel.sized, in.kernel.rights = in.holds(kc.sess, server.Read) && in.attr.Size == has.Size, rightsOf(&has)
-}
-
 // keepPages makes the kernel pass the next reply on to the program without caching it, and reports whether it
 // will. The kernel drops a file's pages whenever it learns a new mtime, even after a local write through
 // those pages. Uncached attributes cost a request before every read, so this stops once it has cost as much

@@ -33,10 +33,22 @@ func (kc *kernelCache) revokePages(ctx context.Context, in *inode, patience time
 			err = nil
 		}
 	}
+	if err == nil && in.hold.Gated() {
+		err = kc.overstateSize(ctx, in, patience)
+	}
 	if err == nil {
 		in.hold.Emptied()
+		kc.wakeFutexes(in)
 	}
 	return err
+}
+
+// wakeFutexes follows the invalidation of a file's pages. Another node may now change a futex in a mapping of the file, and
+// its kernel wakes only its own threads. The caller holds in.mu.
+func (kc *kernelCache) wakeFutexes(in *inode) {
+	if k := kc.mount.Load(); k != nil && in.hold.Pages.Mapped() {
+		(*k).WakeFutexes(in.ino)
+	}
 }
 
 // awaitBehindGate calls wait, and opens the gate if that takes longer than patience, because the kernel may be waiting
@@ -98,6 +110,7 @@ func (kc *kernelCache) dropPages(in *inode) {
 		kc.cfg.Log.Error("cannot invalidate kernel caches", "inode", uint64(in.ino), "err", err)
 		in.hold.Pages.SetPaged(true)
 	}
+	kc.wakeFutexes(in)
 	in.hold.End()
 	in.changed()
 }
@@ -124,6 +137,7 @@ func (kc *kernelCache) purge(in *inode) {
 		kc.cfg.Log.Error("cannot invalidate kernel caches", "inode", uint64(in.ino), "err", err)
 	}
 	in.mu.Lock()
+	kc.wakeFutexes(in)
 	in.hold.Purged()
 	in.changed()
 }

@@ -78,6 +78,7 @@ func (lh *leaseHolder) install(in *inode, g server.Grant, attr *meta.Attr, s ses
 	if in.floor.refuses(s.Epoch, g.Seq) {
 		return in.hold.Has(g.Mode)
 	}
+	in.open.notRunning = in.open.notRunning && in.hold.Mode() == server.Write
 	out := in.hold.Grant(g.Mode, g.Seq)
 	switch out {
 	case inodestate.Late:

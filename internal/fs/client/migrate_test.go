@@ -16,6 +16,7 @@ import (
 	"syscall"
 	"testing"
 	"time"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 
@@ -33,6 +34,7 @@ func puppetMain() {
 	if os.Getenv("UNUM_TEST_PUPPET") == "" {
 		return
 	}
+	var mapped []byte
 	for in := bufio.NewScanner(os.Stdin); in.Scan(); {
 		f := strings.Fields(in.Text())
 		n := func(i int) int { v, _ := strconv.Atoi(f[i]); return v }
@@ -57,7 +59,17 @@ func puppetMain() {
 			got, err = unix.Pread(n(1), b, 0)
 			out = string(b[:max(got, 0)])
 		case "map":
-			_, err = unix.Mmap(n(1), 0, 4096, unix.PROT_READ, unix.MAP_SHARED)
+			mapped, err = unix.Mmap(n(1), 0, 1<<20, unix.PROT_READ, unix.MAP_SHARED)
+		case "load":
+			out = mapped[n(1)]
+		case "await": // until the mapping's first word is not 0, with a timeout in seconds or without
+			var timeout *unix.Timespec
+			if n(1) > 0 {
+				timeout = &unix.Timespec{Sec: int64(n(1))}
+			}
+			if _, _, en := unix.Syscall6(unix.SYS_FUTEX, uintptr(unsafe.Pointer(&mapped[0])), 0, 0, uintptr(unsafe.Pointer(timeout)), 0, 0); en != 0 {
+				err = en
+			}
 		case "store": // fills a range of a file with one byte, through a mapping that stays
 			var b []byte
 			b, err = unix.Mmap(n(1), int64(n(2)), n(3), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)

@@ -55,6 +55,12 @@ func (c *Client) open(ctx context.Context, req vfs.Request, in *inode, flags uin
 			in.hold.Pages.OpenWriter()
 		}
 	})
+	if err == nil && writes {
+		var overstated bool
+		if overstated, err = in.awaitOverstated(ctx); err == nil && overstated && !cut && !req.InProcess && !req.Reentrant() {
+			c.kernel.correctSize(ctx, in)
+		}
+	}
 	if err == nil && cut {
 		err = c.writer.change(ctx, req, in, need{strip: true}, func(p *journal.Pending, done *logEntry) error {
 			if in.changedBefore(req) {
@@ -276,9 +282,12 @@ func (c *Client) Read(ctx context.Context, req vfs.Request, ino ids.Inode, fh, o
 		defer in.endRead(in.beginRead(off, to))
 	}
 	for {
-		var end bool
-		if _, err := c.leases.ensure(ctx, in, need{mode: server.Read, content: true, read: to}, func() { end = in.atEnd(to) }); err != nil {
+		var end, sized bool
+		if _, err := c.leases.ensure(ctx, in, need{mode: server.Read, content: true, read: to}, func() { end, sized = in.atEnd(to), in.kernel.sized }); err != nil {
 			return 0, err
+		}
+		if !sized && !req.InProcess && !req.Reentrant() {
+			c.kernel.correctSize(ctx, in)
 		}
 		if h != nil {
 			c.flusher.atimes.touch(in, h.flags)

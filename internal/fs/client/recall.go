@@ -33,6 +33,9 @@ func (lh *leaseHolder) revoke(ctx context.Context, req vfs.Request, in *inode) (
 		in.revoked = clock.Now()
 	}
 	defer func() { in.revocations-- }()
+	if err := in.awaitAppend(ctx); err != nil {
+		return server.Held{}, err
+	}
 	for in.hold.Revoking() {
 		if err := in.wait(ctx); err != nil {
 			return server.Held{}, err
@@ -55,6 +58,7 @@ func (lh *leaseHolder) revoke(ctx context.Context, req vfs.Request, in *inode) (
 		h = in.givenUp(in.hold.Seq())
 	}
 	in.hold.End()
+	in.kernel.resizing.overstating = false
 	in.changed()
 	return h, err
 }
@@ -66,7 +70,13 @@ func (lh *leaseHolder) linger(in *inode) {
 	defer in.mu.Unlock()
 	if in.open.count == 0 && in.kernel.lookups > 0 && in.open.closing == nil && !in.isDir() && clock.Now().Sub(in.used) < foundFor {
 		in.open.count++
-		time.AfterFunc(foundFor, func() { lh.closeInode(in, false, nil) })
+		in.open.lingering++
+		time.AfterFunc(foundFor, func() {
+			in.mu.Lock()
+			in.open.lingering--
+			in.mu.Unlock()
+			lh.closeInode(in, false, nil)
+		})
 	}
 }
 

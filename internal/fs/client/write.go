@@ -37,6 +37,11 @@ func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 		return n, err
 	}
 	ctx = c.backlog.unlessRefused(ctx, req)
+	if w.Append {
+		if err := in.beginAppend(ctx, req, len(data)); err != nil {
+			return 0, err
+		}
+	}
 	if err := c.writer.checkSpaceIn(ctx, req, in, len(data)); err != nil {
 		return 0, err
 	}

@@ -1,6 +1,7 @@
 package fusefs
 
 import (
+	"context"
 	"log/slog"
 	"time"
 
@@ -55,6 +56,9 @@ type Config struct {
 	// Keep, with Guard, is what Inherit returned for Dir: the guard then has the
 	// connection outlive this process, for the next one. Nil: it does not.
 	Keep *Keep
+	// Sync makes all earlier changes durable. If it is set, sync(2) calls it and waits, and so does the kernel's periodic
+	// write-back. The program's main must begin with GuardMain.
+	Sync func(context.Context) error
 	// Device is the minor device number that a new mount gets; if that is in use, the next
 	// free one. Zero: any. A mount that is taken over keeps its number.
 	Device uint32

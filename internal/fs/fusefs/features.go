@@ -22,8 +22,6 @@ type Features struct {
 	CopiesPages bool
 	// StalePages: the kernel may keep old pages in the cache after a write that bypasses them.
 	StalePages bool
-	// KeepsSetID: the kernel does not say when an open with O_TRUNC must clear the set-ID bits.
-	KeepsSetID bool
 }
 
 // Flags of INIT that go-fuse does not name.
@@ -60,7 +58,6 @@ func featuresOf(init []byte) Features {
 		Passthrough:  flags&fuse.CAP_PASSTHROUGH != 0,
 		Resends:      flags&initResend != 0,
 		CopiesPages:  minor < writesPages,
-		KeepsSetID:   flags&fuse.CAP_HANDLE_KILLPRIV_V2 == 0,
 		StalePages:   minor < directEmpties,
 	}
 }

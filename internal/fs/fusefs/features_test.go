@@ -11,7 +11,7 @@ func TestFeaturesFollowTheFlags(t *testing.T) {
 		words  []uint32 // major, minor, read-ahead, flags, and perhaps more flags
 		want   Features
 	}{
-		{"5.10", []uint32{7, 32, 0, 0x3fffffb}, Features{CopiesPages: true, StalePages: true, KeepsSetID: true}},
+		{"5.15", []uint32{7, 34, 0, 0x33fffffb}, Features{CopiesPages: true, StalePages: true}},
 		{"6.1 without backports", []uint32{7, 37, 0, 0x73fffffb, 0x1}, Features{CopiesPages: true, StalePages: true}},
 		{"Debian's 6.1", []uint32{7, 38, 0, 0x73fffffb, 0x9}, Features{ExpiresNames: true, CopiesPages: true, StalePages: true}},
 		{"6.12", []uint32{7, 41, 0, 0x73fffffb, 0x1fd}, Features{ExpiresNames: true, MapsDirect: true, Passthrough: true, Resends: true, CopiesPages: true, StalePages: true}},

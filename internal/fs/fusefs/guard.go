@@ -76,10 +76,17 @@ var keepFor = KeepFor
 var fuseDevice = unix.Mkdev(10, 229)
 
 // GuardMain does nothing in most processes. In one that a Mount with
-// Config.Guard started, it does the guard's work and exits. It must be the
+// Config.Guard or Config.Sync started, it does the work of the guard or the helper, and exits. It must be the
 // first call of main. If the serving process dies and no other takes the mount over, the guard
 // calls each of orphaned with the directory before it ends the connection.
 func GuardMain(orphaned ...func(dir string)) {
+	if server, err := strconv.Atoi(os.Getenv(syncEnv)); err == nil {
+		if err := keepPageDirty(server); err != nil {
+			fmt.Print(err)
+			os.Exit(1)
+		}
+		os.Exit(0)
+	}
 	v, ok := os.LookupEnv(guardEnv)
 	if !ok {
 		return

@@ -315,10 +315,7 @@ func (w *worker) Tmpfile(_ <-chan struct{}, in *fuse.CreateIn, out *fuse.CreateO
 func (w *worker) Open(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
 	ino := inode(in.NodeId)
 	kill := in.Mode&fuse.OPEN_KILL_SUIDGID != 0 // the decoder's name for the second word
-	if in.Flags&syscall.O_TRUNC != 0 && w.m.features().KeepsSetID {
-		kill = in.Uid != 0 // the request does not say whether the caller has CAP_FSETID
-	}
-	if in.Flags&syscall.O_TRUNC != 0 { // the kernel does not wait for pages on their way, which would bring old content back
+	if in.Flags&syscall.O_TRUNC != 0 {          // the kernel does not wait for pages on their way, which would bring old content back
 		if err := w.m.awaitAll(w.req, w.m.writeBacks.runningOf(ino)...); err != nil {
 			return fuse.EINTR
 		}

@@ -50,6 +50,7 @@ type Mount struct {
 	own     own
 	replays replays
 	padding paddingGuard
+	futexes futexWaker
 	used    notify.Signal
 
 	absence   absenceTrial
@@ -181,6 +182,12 @@ func (m *Mount) Run(ctx context.Context) error {
 		m.spawn()
 		m.silencePoll()
 		m.probing.Store(false)
+	}
+	if m.cfg.Sync != nil {
+		m.hearSync()
+	}
+	if inherited { // the previous process may have owed them
+		m.scheduleWake(anyFile)
 	}
 	close(m.ready)
 	m.log.Info("mounted", "dir", m.cfg.Dir, "device", m.minor)

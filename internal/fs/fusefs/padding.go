@@ -1,6 +1,7 @@
 package fusefs
 
 import (
+	"context"
 	"maps"
 	"os"
 	"slices"
@@ -147,7 +148,7 @@ func (g *paddingGuard) announce(r *request, ino ids.Inode, size uint64) (starved
 
 // awaitReaders waits until no thread can use a page that is padded for an earlier size. It releases g.mu meanwhile.
 func (g *paddingGuard) awaitReaders(r *request, f *paddedFile) (starved []uint32) {
-	told, wait := f.told, threadWait{caller: r, deadline: clock.Now().Add(preemptedFor)}
+	told, wait := f.told, threadWait{ctx: r.Connection(), blocks: r.Waits, deadline: clock.Now().Add(preemptedFor)}
 	f.told, f.resized, f.shrunk, f.waiting = nil, false, false, make(chan struct{})
 	g.mu.Unlock()
 	wait.until(func() bool {
@@ -178,9 +179,10 @@ func (g *paddingGuard) awaitReaders(r *request, f *paddedFile) (starved []uint32
 	return starved
 }
 
-// threadWait polls other threads on behalf of a request.
+// threadWait polls other threads.
 type threadWait struct {
-	caller   *request
+	ctx      context.Context
+	blocks   func() // is called before each pause
 	deadline clock.Instant
 	began    map[uint32]time.Duration // each thread's runtime when until first saw it runnable
 }
@@ -188,17 +190,18 @@ type threadWait struct {
 func (w *threadWait) until(done func() bool) {
 	w.began = map[uint32]time.Duration{}
 	for b := backoff.New(50*time.Microsecond, 2*time.Millisecond); !done(); {
-		if w.caller.Waits(); !clock.Now().Before(w.deadline) || !b.Wait(w.caller.Connection()) {
+		if w.blocks(); !clock.Now().Before(w.deadline) || !b.Wait(w.ctx) {
 			return
 		}
 	}
 }
 
-// hasRun reports whether a thread sleeps, has ended or has made progress. With pageLocks, sleeping on a page does not count.
+// hasRun reports whether a thread sleeps, has ended or has made progress. With pageLocks, sleeping on a page in order to zero it
+// does not count.
 func (w *threadWait) hasRun(t uint32, pageLocks bool) bool {
 	state := procinfo.StatusOf(int(t)).State()
 	if pageLocks && state == 'D' {
-		if procinfo.WaitsForPage(int(t)) {
+		if procinfo.WaitsToTruncate(int(t)) {
 			return false
 		}
 		state = procinfo.StatusOf(int(t)).State() // it may just have got the page

@@ -1,6 +1,7 @@
 package fusefs
 
 import (
+	"context"
 	"errors"
 	"time"
 
@@ -72,13 +73,21 @@ func (m *Mount) unmountIdle(giveUp <-chan struct{}) bool {
 // Sync has the kernel write back the dirty pages of the mount.
 func (m *Mount) Sync() {
 	err := m.onRoot(unix.Syncfs)
-	if err == nil && m.CopiesPages() {
-		// Syncfs has only queued copies of the pages. They have been read once a later request is answered.
-		err = errors.Join(m.onRoot(func(int) error { return nil }), m.awaitAll(m.ctx, m.writeBacks.runningOf(0)...))
+	if err == nil && m.CopiesPages() { // Syncfs has only queued copies of the pages
+		err = m.awaitQueuedPages(m.ctx)
 	}
 	if err != nil {
 		m.log.Warn("mapped pages may be lost", "dir", m.cfg.Dir, "err", err)
 	}
+}
+
+// awaitQueuedPages waits until the Tree has the mapped pages that the kernel has queued. They have been read once a later
+// request is answered.
+func (m *Mount) awaitQueuedPages(ctx context.Context) error {
+	_, end := m.withoutTree()
+	_, _ = unix.Getxattr(m.cfg.Dir, "system.unum", nil) // always fails; unlike an open, it raises no inotify event
+	end()
+	return m.awaitAll(ctx, m.writeBacks.runningOf(0)...)
 }
 
 // onRoot calls f while the mount's root directory is open.

@@ -93,6 +93,29 @@ func (k kernel) Refresh(ctx context.Context, ino ids.Inode) (meta.Attr, error) {
 	return meta.Attr{}, localcopy.ErrDisconnected
 }
 
+// CorrectSize implements client.Kernel.
+func (k kernel) CorrectSize(ctx context.Context, ino ids.Inode, want uint64) (uint64, error) {
+	if id, ok := k.id(ino); ok {
+		return k.Kernel.CorrectSize(ctx, id, want)
+	}
+	return 0, localcopy.ErrDisconnected
+}
+
+// OverstateSize implements client.Kernel. It spares the volumes with a local copy, whose reads may not reach the client.
+func (k kernel) OverstateSize(ino ids.Inode, size uint64, threads []uint32) <-chan struct{} {
+	if k.t.of(ino) != nil {
+		return nil
+	}
+	return k.Kernel.OverstateSize(ino, size, threads)
+}
+
+// WakeFutexes implements client.Kernel.
+func (k kernel) WakeFutexes(ino ids.Inode) {
+	if id, ok := k.id(ino); ok {
+		k.Kernel.WakeFutexes(id)
+	}
+}
+
 // invalidate makes the kernel drop a node's attributes and, if pages is set, write back and drop its pages.
 func (v *volume) invalidate(id ids.Inode, pages bool) {
 	off := int64(-1)

@@ -158,6 +158,7 @@ func serve(p Peers, of func(ids.Group) *Server, rn *renewals) {
 	handle(p, of, MethodAttrs, (*Server).attrs)
 	handle(p, of, MethodExtents, (*Server).extents)
 	handle(p, of, MethodXattrs, (*Server).xattrs)
+	handle(p, of, MethodRunning, (*Server).running)
 	handle(p, of, MethodApply, (*Server).apply)
 	handle(p, of, MethodRelease, (*Server).release)
 	handle(p, of, MethodClosed, (*Server).closed)

@@ -168,6 +168,7 @@ func (s *Servers) ServeClients(c Clients) {
 	serveClients(s, MethodAttrs, costRead, inSession((*request).attrs))
 	serveClients(s, MethodExtents, costRead, inSession((*request).extents))
 	serveClients(s, MethodXattrs, costRead, inSession((*request).xattrs))
+	serveClients(s, MethodRunning, costPropose, inSession((*request).running))
 	serveClients(s, MethodApply, costPropose, inSession((*request).apply))
 	serveClients(s, MethodLock, costPropose, inSession((*request).lock))
 	serveClients(s, MethodAwait, costPropose, inSession((*request).lock))

@@ -129,6 +129,22 @@ func (k Kernel) Refresh(ctx context.Context, ino ids.Inode) (meta.Attr, error) {
 	return k.Mount.Refresh(ctx, ino)
 }
 
+// CorrectSize does nothing for a file with views, each of which has its own size.
+func (k Kernel) CorrectSize(ctx context.Context, ino ids.Inode, want uint64) (uint64, error) {
+	if k.t.tracks(ino) {
+		return want, nil
+	}
+	return k.Mount.CorrectSize(ctx, ino, want)
+}
+
+// OverstateSize does nothing in a session volume, where an open file does not show other nodes' changes.
+func (k Kernel) OverstateSize(ino ids.Inode, size uint64, threads []uint32) <-chan struct{} {
+	if k.t.tracks(ino) || k.t.cfg.Session(ino.Volume()) {
+		return nil
+	}
+	return k.Mount.OverstateSize(ino, size, threads)
+}
+
 // invalidateViews invalidates the attributes of all views but one, and reports whether the kernel knew them all.
 func (t *Tree) invalidateViews(ino, except ids.Inode) (known bool, err error) {
 	var told []ids.Inode

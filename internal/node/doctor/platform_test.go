@@ -21,7 +21,7 @@ func TestKernelFindings(t *testing.T) {
 		"kernel-mounts kernel-timeouts kernel-names kernel-append-mappings fuse-passthrough kernel-descriptors job-pids": {
 			release: "7.0.1", pidsErr: errors.New("too low\ntry: sysctl")},
 		"kernel-names kernel-append-mappings fuse-passthrough kernel-mappings": {
-			release: "5.10.0", mountSetattr: true, keepsDeadlines: true, passRights: true, fuseErr: os.ErrPermission},
+			release: "5.15.0", mountSetattr: true, keepsDeadlines: true, passRights: true, fuseErr: os.ErrPermission},
 	} {
 		var failed []string
 		fs := k.findings(bookworm)
@@ -43,7 +43,7 @@ func TestKernelFindings(t *testing.T) {
 
 func TestOldKernelIsAnError(t *testing.T) {
 	fs := kernelFacts{release: "5.4.0-200-generic"}.findings(nil)
-	if f := find(t, fs, "kernel"); Good(fs) || !strings.Contains(f.Text, "5.10") || f.Remedy == "" {
+	if f := find(t, fs, "kernel"); Good(fs) || !strings.Contains(f.Text, "5.15") || f.Remedy == "" {
 		t.Errorf("%+v", f)
 	}
 }

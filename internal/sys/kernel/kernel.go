@@ -15,7 +15,7 @@ import (
 )
 
 // The oldest supported release. docs/reference/kernels.md lists what Unum does without each later feature.
-const oldestMajor, oldestMinor = 5, 10
+const oldestMajor, oldestMinor = 5, 15
 
 // Release returns the kernel's release, as uname -r prints it.
 func Release() string {

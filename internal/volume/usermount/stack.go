@@ -2,12 +2,14 @@ package usermount
 
 import (
 	"context"
+	"errors"
 	"slices"
 
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/fs/client"
+	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/offline"
 	"github.com/unum-os/unum/internal/fs/sessionfs"
@@ -27,6 +29,13 @@ type Stack struct {
 
 	stops  []func()
 	failed chan error // the result of each part that returned early
+}
+
+// SyncAll serves sync(2). It does not wait for the patience, because the machine calls that before it suspends.
+func (s *Stack) SyncAll(ctx context.Context) error {
+	ctx, cancel := opctx.Bounded(ctx)
+	defer cancel()
+	return errors.Join(s.Sessions.AwaitReleased(ctx), s.Offline.Save(), s.Files.Settle(ctx))
 }
 
 // start runs the parts and returns when the file system is mounted.

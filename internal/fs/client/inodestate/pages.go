@@ -29,6 +29,9 @@ func (p *Pages) OpenWriter() { p.writers++ }
 // CloseWriter ends what OpenWriter has begun.
 func (p *Pages) CloseWriter() { p.writers-- }
 
+// HasWriters reports whether any handle is open for writing.
+func (p *Pages) HasWriters() bool { return p.writers > 0 }
+
 // Paged reports whether the kernel may have pages of the file, or a listing of the directory.
 func (p *Pages) Paged() bool { return p.paged || p.inner }
 
