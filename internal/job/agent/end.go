@@ -6,8 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strings"
 
 	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/job/driver"
 	"github.com/unum-os/unum/internal/job/jobapi"
@@ -38,6 +40,16 @@ func (x *exitState) run(phase []func(*exitState)) {
 	for _, hook := range phase {
 		hook(x)
 	}
+}
+
+// warnings returns what the user must know about a job that has exited.
+func (x *exitState) warnings() string {
+	if len(x.Status.Leftovers) == 0 {
+		return x.warning
+	}
+	text := fmt.Sprintf("the command left background processes (%s), which were killed; end it with wait to let them finish",
+		printable.String(strings.Join(x.Status.Leftovers, ", ")))
+	return strings.TrimSuffix(text+"; "+x.warning, "; ")
 }
 
 // await waits for the program's end, and for that of everything it has started. It fails if ctx ends first.
@@ -98,7 +110,7 @@ func (j *job) classifyExit(x *exitState) *proto.Ending {
 	case status != nil && status.Stragglers:
 		e = proto.Killed("the command left background processes running, whose work may be incomplete")
 	case status != nil:
-		e = &proto.Ending{State: jobstate.Exited, Code: status.Code, Signal: status.Signal, Text: x.warning, Taken: status.Taken, Peak: status.Peak}
+		e = &proto.Ending{State: jobstate.Exited, Code: status.Code, Signal: status.Signal, Text: x.warnings(), Taken: status.Taken, Peak: status.Peak}
 		if x.Starved {
 			j.memory.blame(e)
 		}
@@ -130,7 +142,7 @@ func (j *job) concludeRecovered(mt jobdir.Meta, exit driver.Exit, seenAlive, str
 	x := &exitState{Exit: exit, exited: e.State == jobstate.Exited, flush: true, sandbox: func() int { return mt.Shim }}
 	if !j.moved() {
 		if x.run(j.hooks.recoveredExited); x.exited {
-			e.Text = x.warning
+			e.Text = x.warnings()
 		}
 	}
 	if exit.Starved {

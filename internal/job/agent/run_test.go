@@ -422,14 +422,17 @@ func TestCallerKilled(t *testing.T) {
 	until(t, "record", func() bool { j, err := r.reg.Get(t.Context(), 1); return err == nil && j.State == jobstate.Killed })
 }
 
-// TestBackground: what a command leaves behind ends with it, and its output up to
+// TestBackground: what a command leaves behind ends with it, which is reported, and its output up to
 // then is not lost.
 func TestBackground(t *testing.T) {
 	r := newRig(t)
 	start := time.Now()
 	got := r.run(nil, "run", "sh", "-c", "(setsid sleep 1000 &) ; echo done")
-	if got != (result{0, "done\n", ""}) || time.Since(start) > 20*time.Second {
+	if got.code != 0 || got.out != "done\n" || !strings.Contains(got.err, "background processes (sleep), which were killed") || time.Since(start) > 20*time.Second {
 		t.Errorf("%+v", got)
+	}
+	if got := r.run(nil, "run", "sh", "-c", "sleep 1000 & kill -9 $!"); got != (result{}) {
+		t.Errorf("a process that the command has killed itself: %+v", got)
 	}
 }
 

@@ -82,7 +82,7 @@ func TestNextTenant(t *testing.T) {
 		c.Env, c.Dir = append(os.Environ(), "UNUM_SOCKET="+r.sock, tenantEnv+"=1"), "/"
 		got := r.finish(c, nil)
 		shim, found, _ := strings.Cut(got.out, "\n")
-		if got.code != 0 || found != "" || got.err != "" {
+		if got.code != 0 || found != "" || !strings.HasSuffix(got.err, "(sleep), which were killed; end it with wait to let them finish\n") || strings.Count(got.err, "\n") != 1 {
 			t.Errorf("user %d, after %v: %+v", uid, shims, got)
 		}
 		if shims[shim]++; shims[shim] == 3 {

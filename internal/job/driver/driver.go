@@ -172,11 +172,12 @@ type Exit struct {
 // Status says how a program ended.
 type Status struct {
 	Code, Signal int
-	CPU          int64  // nanoseconds
-	Peak         int64  // bytes of memory
-	Taken        *int64 // bytes of input read, if known
-	Stragglers   bool   // it succeeded with a Spec.View, or exited as a jobapi.Child, but other processes had to be killed
-	Problem      string // why it has failed, whatever Code is
+	CPU          int64    // nanoseconds
+	Peak         int64    // bytes of memory
+	Taken        *int64   // bytes of input read, if known
+	Stragglers   bool     // it succeeded with a Spec.View, or exited as a jobapi.Child, but other processes had to be killed
+	Leftovers    []string // it succeeded, and processes of these names were then killed
+	Problem      string   // why it has failed, whatever Code is
 }
 
 // Handle identifies a task across daemon restarts. The agent stores it with the job. Start times are in

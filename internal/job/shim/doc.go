@@ -9,8 +9,8 @@
 // program stops, and reports the stop of an attached job to the manager. The program starts with only
 // descriptors 0, 1 and 2 and its forwarded pipes, an empty signal mask and default signal actions. The exceptions are HUP and
 // INT, which stay ignored if the caller ignored them; the front end's runtime cannot detect others.
-// When the program exits, all other processes in the namespace are killed. Only if the job has steps, or the daemon
-// terminates it, do they get time to end by themselves (linger.go).
+// When the program exits, all other processes in the namespace are killed, and reported if it has succeeded. They get
+// more than a moment to end by themselves only if the job has steps, or the daemon terminates it (linger.go).
 //
 // The shim is the keeper (package ringbuf) of an attached job's streams, so it stays until the manager
 // confirms that the home node has all output. It then accepts another job, because starting a shim

@@ -4,6 +4,7 @@ import (
 	"os"
 	"slices"
 	"strconv"
+	"strings"
 	"syscall"
 	"time"
 
@@ -30,6 +31,37 @@ func (s *shim) linger() {
 			terminateOrphans(told)
 		}
 		time.Sleep(lingerLook)
+	}
+}
+
+const (
+	// leftoverGrace is how long the other processes get after the program's success. One that the program has just
+	// killed, or that is writing its last output, must not be reported.
+	leftoverGrace = 500 * time.Millisecond
+	// leftoverNames is how many of the remaining programs a user is told.
+	leftoverNames = 3
+)
+
+// leftovers returns the names of some processes that outlive the program, and that its end will kill.
+func (s *shim) leftovers() (names []string) {
+	for end := time.Now().Add(leftoverGrace); ; {
+		pid, err := syscall.Wait4(-1, nil, unix.WNOHANG, nil)
+		if pid > 0 {
+			continue
+		} else if err == unix.ECHILD {
+			return nil
+		}
+		left := slices.DeleteFunc(procinfo.Children(os.Getpid()), func(pid int) bool { return s.watcher != nil && pid == s.watcher.PID })
+		if len(left) > 0 && time.Now().Before(end) {
+			time.Sleep(lingerLook)
+			continue
+		}
+		for _, pid := range left {
+			if name := strings.Join(procinfo.StatusOf(pid).Words("Name"), " "); name != "" && !slices.Contains(names, name) {
+				names = append(names, name)
+			}
+		}
+		return names[:min(len(names), leftoverNames)]
 	}
 }
 

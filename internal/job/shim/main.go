@@ -568,6 +568,11 @@ func (s *shim) exited(ws syscall.WaitStatus, ru *syscall.Rusage) {
 		e.Stragglers = !awaitStragglers()
 	}
 	s.linger()
+	if ws == 0 && !e.Stragglers && e.Signal == 0 { // after a failure, nobody takes the work for complete
+		if e.Leftovers = s.leftovers(); len(e.Leftovers) > 0 && s.dir >= 0 {
+			leave(s.dir, e)
+		}
+	}
 	s.watcher.Stop()
 	// What the program leaves behind ends with it, before anybody hears of its end.
 	unix.Kill(-1, unix.SIGKILL)

@@ -160,7 +160,8 @@ type Exited struct {
 	Taken  *int64 `cbor:"5,keyasint,omitempty"` // bytes of its input that it has read, if that Rewinds
 	Peak   int64  `cbor:"6,keyasint,omitempty"` // bytes of memory that it has had at most
 
-	Stragglers bool `cbor:"7,keyasint,omitempty"` // see awaitStragglers
+	Stragglers bool     `cbor:"7,keyasint,omitempty"` // see awaitStragglers
+	Leftovers  []string `cbor:"8,keyasint,omitempty"` // see shim.leftovers
 
 	Problem string `cbor:"200,keyasint,omitempty"` // why a job with spread programs, or a child, has failed whatever its program says
 }

@@ -324,7 +324,7 @@ func (t *task) Wait(ctx context.Context, stopped func(*jobapi.Stopped)) (driver.
 }
 
 func status(x *shim.Exited) *driver.Status {
-	return &driver.Status{Code: x.Code, Signal: x.Signal, CPU: x.CPU, Peak: x.Peak, Taken: x.Taken, Stragglers: x.Stragglers, Problem: x.Problem}
+	return &driver.Status{Code: x.Code, Signal: x.Signal, CPU: x.CPU, Peak: x.Peak, Taken: x.Taken, Stragglers: x.Stragglers, Leftovers: x.Leftovers, Problem: x.Problem}
 }
 
 func (t *task) Reap(giveUp <-chan struct{}) time.Duration {
