@@ -23,12 +23,15 @@ import (
 )
 
 func volumeSnapshot() *cobra.Command {
-	var drop bool
+	var drop, alone bool
 	cmd := &cobra.Command{
 		Use: "snapshot VOLUME [SNAPSHOT]", Short: "Take or delete a snapshot of a volume", Args: cobra.RangeArgs(1, 2),
 		Long: `Take a snapshot of a volume and print the snapshot's path. Its name defaults to the current time.
 Every node can read it in the volume's hidden directory .snapshot. Files outside all other volumes
 belong to the volume named root.
+
+Each volume inside the volume gets a snapshot of the same name, in its own .snapshot, and --delete
+deletes those too.
 
 The snapshot includes everything that programs on any node wrote before it. Until it is deleted,
 it uses space for content that is later changed or removed. The command needs an administrator on
@@ -40,9 +43,9 @@ a server node.`,
 				if len(args) < 2 {
 					return errs.E(errs.Invalid, "delete snapshot of volume", args[0], "no snapshot was named").WithRemedy("unum volume snapshots %s", args[0])
 				}
-				return deleteSnapshot(cmd, args[0], args[1])
+				return deleteSnapshot(cmd, args[0], args[1], !alone)
 			}
-			req := &api.SnapshotRequest{Volume: args[0], Name: time.Now().Format(volumeio.SnapshotTime), Unique: true}
+			req := &api.SnapshotRequest{Volume: args[0], Name: time.Now().Format(volumeio.SnapshotTime), Unique: true, Nested: !alone}
 			if len(args) == 2 {
 				req.Name, req.Unique = args[1], false
 			}
@@ -60,11 +63,12 @@ a server node.`,
 		},
 	}
 	cmd.Flags().BoolVar(&drop, "delete", false, "delete the snapshot")
+	cmd.Flags().BoolVar(&alone, "alone", false, "leave out the volumes that are inside this one")
 	return cmd
 }
 
 // deleteSnapshot does not mistake a new snapshot of the same name for the one that an earlier attempt has deleted.
-func deleteSnapshot(cmd *cobra.Command, volume, name string) error {
+func deleteSnapshot(cmd *cobra.Command, volume, name string, nested bool) error {
 	var meant *timestamppb.Timestamp // when it was taken
 	return changeSnapshots(cmd, volume, func(ctx context.Context, c *api.Client, _ bool) error {
 		list, err := c.Volumes.ListSnapshots(ctx, &api.ListSnapshotsRequest{Volume: volume})
@@ -82,7 +86,7 @@ func deleteSnapshot(cmd *cobra.Command, volume, name string) error {
 			return nil
 		}
 		meant = taken
-		if _, err = c.Volumes.DeleteSnapshot(ctx, &api.DeleteSnapshotRequest{Volume: volume, Name: name}); again && errs.Has(err, errs.NotFound) {
+		if _, err = c.Volumes.DeleteSnapshot(ctx, &api.DeleteSnapshotRequest{Volume: volume, Name: name, Nested: nested}); again && errs.Has(err, errs.NotFound) {
 			return nil
 		}
 		return err

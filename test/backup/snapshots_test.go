@@ -24,7 +24,7 @@ func TestSnapshots(t *testing.T) {
 
 	// What another node has just done is in it; what comes later is not.
 	c.Must("n3", "echo unshipped > /unum/home/ana/n3; rm /unum/home/ana/same")
-	if got := c.Must("n2", "UNUM volume snapshot root before"); got != "/unum/.snapshot/before\n" {
+	if got := c.Must("n2", "UNUM volume snapshot root before --alone"); got != "/unum/.snapshot/before\n" {
 		t.Fatalf("snapshot says %q", got)
 	}
 	c.Must("n1", "cd /unum/home/ana && echo two > thesis.tex && rm big && echo new > later && mv n3 gone")

@@ -26,6 +26,7 @@ func TestSecretsAndSchedules(t *testing.T) {
 	}{
 		{"secrets", secretRights}, {"prompt", secretPrompt}, {"confinement", secretConfinement},
 		{"service", secretOfService}, {"refusals", scheduleRefusals}, {"directory", scheduleDirectory},
+		{"leftovers", scheduleLeftovers}, {"nested", nestedSnapshots},
 		{"times", scheduleTimes}, {"disks", secretsOnDisks},
 	} {
 		t.Run(s.name, func(t *testing.T) { s.run(c.In(t)) })
@@ -53,6 +54,28 @@ func scheduleDirectory(c *harness.Cluster) {
 	c.Q("n1", `mkdir r1 r2; ln -s r1 current; unum schedule add '0 3 29 2 *' --tz UTC --name task --dir current -- touch ran; ln -sfn r2 current`)
 	runSchedule(c, "task")
 	c.QWant("n1", "ls r?/ran; unum schedule list | grep -o '/unum[^ ]*'; unum schedule remove task", "r2/ran\n/unum/q/current")
+}
+
+func scheduleLeftovers(c *harness.Cluster) {
+	c.Q("n1", `unum schedule add '0 3 29 2 *' --tz UTC --name hasty -- sh -c 'sleep 600 &'`)
+	runSchedule(c, "hasty")
+	c.QFails("n1", "unum schedule list; unum schedule remove hasty", 0, "succeeded, but the command left background processes (sleep)")
+}
+
+func nestedSnapshots(c *harness.Cluster) {
+	const counts = "for v in outer outer/inner; do ls /unum/$v/.snapshot | wc -l; done | xargs"
+	c.Q("n1", `unum volume create outer; unum volume create inner --at /unum/outer/inner; echo old > /unum/outer/inner/f
+		unum volume snapshot outer both; echo new > /unum/outer/inner/f; unum volume snapshot outer own --alone; unum volume snapshot inner own`)
+	c.QWant("n2", "cat /unum/outer/inner/.snapshot/both/f; "+counts, "old\n2 2")
+	c.QWant("n1", "for s in both own; do unum volume snapshot --delete outer $s; done; ls /unum/outer/inner/.snapshot", "own")
+	c.QFails("n1", "unum volume snapshot outer own", 125, "not of the nested volume inner")
+
+	c.Q("n1", `unum schedule add '0 3 29 2 *' --tz UTC --name tree --snapshot outer --keep 1`)
+	runSchedule(c, "tree")
+	c.QUntil("n1", `test $(date -u +tree-%Y%m%dT%H%M%SZ) != $(ls /unum/outer/.snapshot | grep tree) && echo later`, "later") // names have seconds
+	runSchedule(c, "tree")
+	c.QWant("n1", counts, "2 2")
+	c.Q("n1", "unum schedule remove tree")
 }
 
 func scheduleTimes(c *harness.Cluster) {

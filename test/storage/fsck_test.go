@@ -43,7 +43,7 @@ func TestFsck(t *testing.T) {
 		again(n, `cd /unum/w && mkdir -p `+n+` ../v/`+n+` && for i in 1 2 3 4 5 6; do head -c ${i}00000 /dev/urandom > `+n+`/$i; cp `+n+`/$i ../v/`+n+`/; ln -f `+n+`/$i `+n+`/l$i; done &&
 			mv `+n+`/1 `+n+`/2 && head -c 70000 /dev/zero | dd of=`+n+`/3 bs=7000 seek=9 conv=notrunc status=none && sync `+n+`/3 && truncate -s 1000 `+n+`/4 && rm -r `+n+` ../v/`+n)
 	}
-	again("n2", "UNUM volume snapshot root s && UNUM volume snapshot v s && sleep 0.5 && UNUM volume snapshot --delete root s && UNUM volume snapshot --delete v s")
+	again("n2", "UNUM volume snapshot root s --alone && UNUM volume snapshot v s && sleep 0.5 && UNUM volume snapshot --delete root s && UNUM volume snapshot --delete v s")
 	runs := 0
 	some := func() bool { // of each has been done
 		return runs >= 3 && !slices.ContainsFunc(rounds, func(n *atomic.Int32) bool { return n.Load() < 2 })

@@ -75,6 +75,7 @@ in every matching volume that has changed since the schedule's last snapshot the
 	fs.StringVar(&spec.TZ, "tz", "", "time `ZONE`, such as Europe/Berlin (default: this machine's)")
 	fs.StringVar(&spec.Snapshot, "snapshot", "", "take snapshots of this `VOLUME`, or of all that match a pattern")
 	fs.Uint32Var(&spec.Keep, "keep", 0, "keep the schedule's newest `N` snapshots")
+	fs.BoolVar(&spec.Alone, "alone", false, "with --snapshot: leave out the volumes that are inside those")
 	replace := fs.Bool("replace", false, "replace your schedule of that name, if there is one")
 	dryRun := fs.Bool("dry-run", false, "check the schedule and show its next run, without adding it")
 	asJSON := fs.Bool("json", false, "as JSON")

@@ -26,6 +26,7 @@ type Spec struct {
 
 	Snapshot string // a volume, instead of a command
 	Keep     uint32
+	Alone    bool // without the volumes inside it
 }
 
 // Request returns the request that adds the schedule. It prints remarks about the job to stderr.
@@ -38,7 +39,7 @@ func (s Spec) Request(ctx context.Context, dryRun bool, stderr io.Writer) (_ *ap
 			return nil, err
 		}
 	}
-	req := &api.AddScheduleRequest{Name: api.Text(s.Name), When: s.When, Zone: api.Text(s.TZ), Volume: api.Text(s.Snapshot), Keep: s.Keep, DryRun: dryRun}
+	req := &api.AddScheduleRequest{Name: api.Text(s.Name), When: s.When, Zone: api.Text(s.TZ), Volume: api.Text(s.Snapshot), Keep: s.Keep, Alone: s.Alone, DryRun: dryRun}
 	switch {
 	case s.Snapshot != "" && len(s.Command)+len(s.Flags) == 0:
 	case s.Snapshot == "" && (len(s.Command) > 0 || slices.ContainsFunc(s.Flags, func(f [2]string) bool { return f[0] == "image" })):

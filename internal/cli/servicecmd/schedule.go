@@ -36,6 +36,7 @@ func parseSchedule(table value, dir string) *scheduleItem {
 		"dir":      func(v value) { spec.Dir = v.text() },
 		"snapshot": func(v value) { spec.Snapshot = v.text() },
 		"keep":     func(v value) { spec.Keep = v.count() },
+		"alone":    func(v value) { spec.Alone = v.flag() },
 		"env":      func(v value) { flag("env", v.pairs()...) },
 		"labels":   func(v value) { flag("label", v.pairs()...) },
 		"secrets":  func(v value) { flag("secret", v.words(`["password"]`)...) },

@@ -36,6 +36,7 @@ type Schedule struct {
 	Skipped       uint64                 `protobuf:"varint,11,opt,name=skipped,proto3" json:"skipped,omitempty"` // runs left out because the previous one was unfinished
 	Problem       string                 `protobuf:"bytes,12,opt,name=problem,proto3" json:"problem,omitempty"`  // the latest failure or skip, until a run succeeds
 	Dir           []byte                 `protobuf:"bytes,13,opt,name=dir,proto3" json:"dir,omitempty"`          // of the job
+	Alone         bool                   `protobuf:"varint,14,opt,name=alone,proto3" json:"alone,omitempty"`     // as in AddScheduleRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -161,6 +162,13 @@ func (x *Schedule) GetDir() []byte {
 	return nil
 }
 
+func (x *Schedule) GetAlone() bool {
+	if x != nil {
+		return x.Alone
+	}
+	return false
+}
+
 type ScheduleRun struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Planned       *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=planned,proto3" json:"planned,omitempty"`
@@ -238,6 +246,7 @@ type AddScheduleRequest struct {
 	Job           *SubmitRequest `protobuf:"bytes,4,opt,name=job,proto3" json:"job,omitempty"`
 	Volume        string         `protobuf:"bytes,5,opt,name=volume,proto3" json:"volume,omitempty"`
 	Keep          uint32         `protobuf:"varint,6,opt,name=keep,proto3" json:"keep,omitempty"`
+	Alone         bool           `protobuf:"varint,10,opt,name=alone,proto3" json:"alone,omitempty"`                // the volumes inside that volume get no snapshots
 	Replace       bool           `protobuf:"varint,7,opt,name=replace,proto3" json:"replace,omitempty"`             // a schedule of that name may exist
 	DryRun        bool           `protobuf:"varint,8,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"` // check and compare, but store nothing
 	Backup        string         `protobuf:"bytes,9,opt,name=backup,proto3" json:"backup,omitempty"`                // the job backs the cluster up to this destination; only for administrators
@@ -315,6 +324,13 @@ func (x *AddScheduleRequest) GetKeep() uint32 {
 		return x.Keep
 	}
 	return 0
+}
+
+func (x *AddScheduleRequest) GetAlone() bool {
+	if x != nil {
+		return x.Alone
+	}
+	return false
 }
 
 func (x *AddScheduleRequest) GetReplace() bool {
@@ -579,7 +595,7 @@ var File_schedules_proto protoreflect.FileDescriptor
 const file_schedules_proto_rawDesc = "" +
 	"\n" +
 	"\x0fschedules.proto\x12\aunum.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\n" +
-	"unum.proto\"\xcc\x02\n" +
+	"unum.proto\"\xe2\x02\n" +
 	"\bSchedule\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x10\n" +
@@ -594,19 +610,22 @@ const file_schedules_proto_rawDesc = "" +
 	" \x01(\v2\x14.unum.v1.ScheduleRunR\x04last\x12\x18\n" +
 	"\askipped\x18\v \x01(\x04R\askipped\x12\x18\n" +
 	"\aproblem\x18\f \x01(\tR\aproblem\x12\x10\n" +
-	"\x03dir\x18\r \x01(\fR\x03dir\"\x89\x01\n" +
+	"\x03dir\x18\r \x01(\fR\x03dir\x12\x14\n" +
+	"\x05alone\x18\x0e \x01(\bR\x05alone\"\x89\x01\n" +
 	"\vScheduleRun\x124\n" +
 	"\aplanned\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\aplanned\x12\x16\n" +
 	"\x06result\x18\x02 \x01(\tR\x06result\x12\x10\n" +
 	"\x03job\x18\x03 \x01(\x04R\x03job\x12\x1a\n" +
-	"\bsnapshot\x18\x04 \x01(\tR\bsnapshot\"\xf1\x01\n" +
+	"\bsnapshot\x18\x04 \x01(\tR\bsnapshot\"\x87\x02\n" +
 	"\x12AddScheduleRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04when\x18\x02 \x01(\tR\x04when\x12\x12\n" +
 	"\x04zone\x18\x03 \x01(\tR\x04zone\x12(\n" +
 	"\x03job\x18\x04 \x01(\v2\x16.unum.v1.SubmitRequestR\x03job\x12\x16\n" +
 	"\x06volume\x18\x05 \x01(\tR\x06volume\x12\x12\n" +
-	"\x04keep\x18\x06 \x01(\rR\x04keep\x12\x18\n" +
+	"\x04keep\x18\x06 \x01(\rR\x04keep\x12\x14\n" +
+	"\x05alone\x18\n" +
+	" \x01(\bR\x05alone\x12\x18\n" +
 	"\areplace\x18\a \x01(\bR\areplace\x12\x17\n" +
 	"\adry_run\x18\b \x01(\bR\x06dryRun\x12\x16\n" +
 	"\x06backup\x18\t \x01(\tR\x06backup\"\x92\x01\n" +

@@ -9017,6 +9017,7 @@ type SnapshotRequest struct {
 	Unique bool                   `protobuf:"varint,3,opt,name=unique,proto3" json:"unique,omitempty"` // a snapshot that has the name already makes it another one
 	// What the list is to show as the time, for a snapshot that another volume has had; missing: now.
 	Taken         *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=taken,proto3" json:"taken,omitempty"`
+	Nested        bool                   `protobuf:"varint,5,opt,name=nested,proto3" json:"nested,omitempty"` // each volume inside it gets a snapshot of that name too
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9077,6 +9078,13 @@ func (x *SnapshotRequest) GetTaken() *timestamppb.Timestamp {
 		return x.Taken
 	}
 	return nil
+}
+
+func (x *SnapshotRequest) GetNested() bool {
+	if x != nil {
+		return x.Nested
+	}
+	return false
 }
 
 type SnapshotResponse struct {
@@ -9249,6 +9257,7 @@ type DeleteSnapshotRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
 	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Nested        bool                   `protobuf:"varint,3,opt,name=nested,proto3" json:"nested,omitempty"` // also the snapshots that were taken with it, of the volumes inside
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9295,6 +9304,13 @@ func (x *DeleteSnapshotRequest) GetName() string {
 		return x.Name
 	}
 	return ""
+}
+
+func (x *DeleteSnapshotRequest) GetNested() bool {
+	if x != nil {
+		return x.Nested
+	}
+	return false
 }
 
 type DeleteSnapshotResponse struct {
@@ -9613,6 +9629,7 @@ type Volume struct {
 	Voters        []uint64               `protobuf:"varint,40,rep,packed,name=voters,proto3" json:"voters,omitempty"`                               // of its group; but for the root volume, no other node keeps its metadata
 	MirrorOf      string                 `protobuf:"bytes,41,opt,name=mirror_of,json=mirrorOf,proto3" json:"mirror_of,omitempty"`                   // the site whose volume it mirrors
 	Require       string                 `protobuf:"bytes,42,opt,name=require,proto3" json:"require,omitempty"`                                     // KEY=VALUE,...: the labels of those who may have its files
+	Parent        *uint32                `protobuf:"varint,43,opt,name=parent,proto3,oneof" json:"parent,omitempty"`                                // the volume that contains it; missing for the root volume
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9799,6 +9816,13 @@ func (x *Volume) GetRequire() string {
 		return x.Require
 	}
 	return ""
+}
+
+func (x *Volume) GetParent() uint32 {
+	if x != nil && x.Parent != nil {
+		return *x.Parent
+	}
+	return 0
 }
 
 // Stripes describes a volume's erasure coding.
@@ -16588,12 +16612,13 @@ const file_unum_proto_rawDesc = "" +
 	"\x05taken\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05taken\x12\x14\n" +
 	"\x05files\x18\x05 \x01(\x04R\x05files\x12\x14\n" +
 	"\x05bytes\x18\x06 \x01(\x04R\x05bytes\x12\x1c\n" +
-	"\tunchanged\x18\a \x01(\bR\tunchanged\"\x87\x01\n" +
+	"\tunchanged\x18\a \x01(\bR\tunchanged\"\x9f\x01\n" +
 	"\x0fSnapshotRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
 	"\x06unique\x18\x03 \x01(\bR\x06unique\x120\n" +
-	"\x05taken\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05taken\"[\n" +
+	"\x05taken\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05taken\x12\x16\n" +
+	"\x06nested\x18\x05 \x01(\bR\x06nested\"[\n" +
 	"\x10SnapshotResponse\x12-\n" +
 	"\bsnapshot\x18\x01 \x01(\v2\x11.unum.v1.SnapshotR\bsnapshot\x12\x18\n" +
 	"\awithout\x18\x02 \x03(\x04R\awithout\"i\n" +
@@ -16604,10 +16629,11 @@ const file_unum_proto_rawDesc = "" +
 	"\x06_first\"\\\n" +
 	"\x15ListSnapshotsResponse\x12/\n" +
 	"\tsnapshots\x18\x01 \x03(\v2\x11.unum.v1.SnapshotR\tsnapshots\x12\x12\n" +
-	"\x04next\x18\x02 \x01(\rR\x04next\"C\n" +
+	"\x04next\x18\x02 \x01(\rR\x04next\"[\n" +
 	"\x15DeleteSnapshotRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"\x18\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
+	"\x06nested\x18\x03 \x01(\bR\x06nested\"\x18\n" +
 	"\x16DeleteSnapshotResponse\"\xc5\x01\n" +
 	"\vSendRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x1a\n" +
@@ -16626,7 +16652,7 @@ const file_unum_proto_rawDesc = "" +
 	"\x05since\x18\x03 \x01(\tR\x05since\"?\n" +
 	"\x0fCompareResponse\x12\x18\n" +
 	"\adiffers\x18\x01 \x01(\bR\adiffers\x12\x12\n" +
-	"\x04path\x18\x02 \x01(\fR\x04path\"\xe1\x04\n" +
+	"\x04path\x18\x02 \x01(\fR\x04path\"\x89\x05\n" +
 	"\x06Volume\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
@@ -16654,7 +16680,9 @@ const file_unum_proto_rawDesc = "" +
 	"\x0fuser_file_quota\x18  \x01(\x04R\ruserFileQuota\x12\x16\n" +
 	"\x06voters\x18( \x03(\x04R\x06voters\x12\x1b\n" +
 	"\tmirror_of\x18) \x01(\tR\bmirrorOf\x12\x18\n" +
-	"\arequire\x18* \x01(\tR\arequire\"W\n" +
+	"\arequire\x18* \x01(\tR\arequire\x12\x1b\n" +
+	"\x06parent\x18+ \x01(\rH\x00R\x06parent\x88\x01\x01B\t\n" +
+	"\a_parent\"W\n" +
 	"\aStripes\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\rR\x04data\x12\x16\n" +
 	"\x06parity\x18\x02 \x01(\rR\x06parity\x12 \n" +
@@ -18021,6 +18049,7 @@ func file_unum_proto_init() {
 	file_unum_proto_msgTypes[119].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[126].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[135].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[143].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[145].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[148].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[150].OneofWrappers = []any{}

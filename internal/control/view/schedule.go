@@ -18,6 +18,7 @@ type ScheduleJSON struct {
 	Dir     string `json:"dir,omitempty"`
 	Volume  string `json:"volume,omitempty"`
 	Keep    uint32 `json:"keep,omitempty"`
+	Alone   bool   `json:"alone,omitempty"`
 	Skipped uint64 `json:"skipped"`
 	Problem string `json:"problem,omitempty"`
 
@@ -33,9 +34,13 @@ type ScheduleJSON struct {
 // ToScheduleJSON converts a schedule.
 func ToScheduleJSON(s *api.Schedule) ScheduleJSON {
 	j := ScheduleJSON{Name: s.Name, User: s.User, UID: s.Uid, When: s.When, TZ: s.Zone, Action: Command(s.Argv), Volume: s.Volume,
-		Dir: api.Text(string(s.Dir)), Keep: s.Keep, Skipped: s.Skipped, Problem: s.Problem}
+		Dir: api.Text(string(s.Dir)), Keep: s.Keep, Alone: s.Alone, Skipped: s.Skipped, Problem: s.Problem}
 	if s.Volume != "" {
-		j.Action = fmt.Sprintf("snapshot of %s, keep %d", s.Volume, s.Keep)
+		what := s.Volume
+		if s.Alone {
+			what += " alone"
+		}
+		j.Action = fmt.Sprintf("snapshot of %s, keep %d", what, s.Keep)
 	}
 	zone, err := time.LoadLocation(s.Zone)
 	if err != nil {

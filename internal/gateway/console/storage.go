@@ -85,7 +85,7 @@ func listSnapshots(r *request) (any, error) {
 }
 
 func createSnapshot(r *request) (any, error) {
-	req := &api.SnapshotRequest{Volume: r.query.Get("volume"), Name: r.query.Get("name")}
+	req := &api.SnapshotRequest{Volume: r.query.Get("volume"), Name: r.query.Get("name"), Nested: true}
 	if req.Name == "" {
 		req.Name, req.Unique = r.server.cfg.Clock.Wall().In(time.Local).Format(snapshotTime), true
 	}
@@ -101,7 +101,7 @@ func createSnapshot(r *request) (any, error) {
 }
 
 func deleteSnapshot(r *request) (any, error) {
-	_, err := r.client.Volumes.DeleteSnapshot(r.ctx, &api.DeleteSnapshotRequest{Volume: r.query.Get("volume"), Name: r.query.Get("name")})
+	_, err := r.client.Volumes.DeleteSnapshot(r.ctx, &api.DeleteSnapshotRequest{Volume: r.query.Get("volume"), Name: r.query.Get("name"), Nested: true})
 	return outcome{Text: "the snapshot was deleted"}, err
 }
 

@@ -61,11 +61,11 @@ func (s *Server) build(ctx context.Context, req *api.AddScheduleRequest) (e entr
 	if err := s.checkBackup(ctx, req); err != nil {
 		return e, err
 	}
-	e.User, e.Backup = s.cfg.Store.Users.UserName(e.object.Owner), req.Backup
+	e.User, e.Backup, e.Alone = s.cfg.Store.Users.UserName(e.object.Owner), req.Backup, req.Alone
 	switch {
 	case req.Job == nil && req.Volume != "":
 		err = s.checkSnapshots(ctx, req)
-	case req.Job != nil && req.Volume == "" && req.Keep == 0:
+	case req.Job != nil && req.Volume == "" && req.Keep == 0 && !req.Alone:
 		req.Job.Name = owned.Name(e.object)
 		if e.Digests, err = digests(req.Job); err == nil {
 			e.Job, err = s.cfg.Prepare(ctx, req.Job)
@@ -112,7 +112,7 @@ func (s *Server) checkSnapshots(ctx context.Context, req *api.AddScheduleRequest
 	case req.Keep < 1 || req.Keep >= meta.MaxSnapshots: // the new one is taken before the oldest is deleted
 		return errs.E(errs.Invalid, "", "", "--snapshot needs --keep with a number from 1 to %d", meta.MaxSnapshots-1)
 	case schedulestate.IsPattern(req.Volume):
-		_, err := matching(ctx, s.cfg.Volumes, req.Volume)
+		_, err := matching(ctx, s.cfg.Volumes, req.Volume, req.Alone)
 		return err
 	}
 	_, err := s.cfg.Volumes.ListSnapshots(ctx, &api.ListSnapshotsRequest{Volume: req.Volume})
@@ -136,7 +136,7 @@ func (e *entry) inherit(old entry) {
 func (e *entry) abandons(old entry) string {
 	const remedy = "; list them with unum volume snapshots, and delete them with unum volume snapshot --delete"
 	switch pattern := schedulestate.IsPattern(old.Volume); {
-	case e.Volume == old.Volume, len(old.Made) == 0 && (!pattern || old.Tag == 0):
+	case e.Volume == old.Volume && !(pattern && e.Alone && !old.Alone), len(old.Made) == 0 && (!pattern || old.Tag == 0):
 		return ""
 	case pattern && schedulestate.IsPattern(e.Volume):
 		return fmt.Sprintf("the schedule no longer deletes its earlier snapshots of volumes that do not match %q", e.Volume) + remedy
@@ -146,7 +146,7 @@ func (e *entry) abandons(old entry) string {
 
 func (s *Server) show(e entry) *api.Schedule {
 	out := &api.Schedule{Name: owned.Name(e.object), User: api.Text(s.cfg.Store.Owner(e.object.Owner)), Uid: e.object.Owner,
-		When: e.When, Zone: e.Zone, Volume: e.Volume, Keep: e.Keep, Skipped: e.Skipped, Problem: api.Text(e.Problem)}
+		When: e.When, Zone: e.Zone, Volume: e.Volume, Keep: e.Keep, Alone: e.Alone, Skipped: e.Skipped, Problem: api.Text(e.Problem)}
 	if e.expr != nil {
 		out.Next = &timestamppb.Timestamp{Seconds: e.Progress.Next(e.expr)}
 	}

@@ -58,7 +58,8 @@ func (e *entry) settings() map[string]string {
 		argv = e.Job.Submission.Argv
 	}
 	quote := func(x any) string { return fmt.Sprintf("%q", x) }
-	return map[string]string{"when": quote(e.When), "tz": quote(e.Zone), "command": quote(argv), "snapshot": quote(e.Volume), "keep": fmt.Sprint(e.Keep)}
+	return map[string]string{"when": quote(e.When), "tz": quote(e.Zone), "command": quote(argv), "snapshot": quote(e.Volume), "keep": fmt.Sprint(e.Keep),
+		"alone": fmt.Sprint(e.Alone)}
 }
 
 // differences describes how e differs from old, in one line for each key.

@@ -153,6 +153,9 @@ func (e *entry) collect(v state.View) error {
 	switch r, _ := v.Record(sub.FirstBad); { // the record only adds detail
 	case sub.Succeeded():
 		e.finish(nil)
+		if r, _ := v.Record(sub.ID); r.Text != "" && !e.isBackup() { // nobody watches the job, so its warning would go unseen
+			e.Problem = api.Text(fmt.Sprintf("job %d succeeded, but %.*s", sub.ID, maxProblem, r.Text))
+		}
 	case sub.FirstBad == 0:
 		e.finish(fmt.Errorf("job %d did not start: %s", sub.ID, sub.Text))
 	case r.Text != "":

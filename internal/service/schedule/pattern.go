@@ -22,8 +22,8 @@ const (
 	listLimit = 20 * time.Second
 )
 
-// matching lists the mounted volumes whose names match a pattern. It fails if there is none.
-func matching(ctx context.Context, volumes Volumes, pattern string) (found []*api.Volume, _ error) {
+// matching lists the mounted volumes whose names match a pattern, and unless alone is set, those inside them. It fails if there is none.
+func matching(ctx context.Context, volumes Volumes, pattern string, alone bool) (found []*api.Volume, _ error) {
 	if _, err := path.Match(pattern, ""); err != nil {
 		return nil, errs.E(errs.Invalid, "", "", "%q is not a valid pattern", pattern)
 	}
@@ -31,8 +31,10 @@ func matching(ctx context.Context, volumes Volumes, pattern string) (found []*ap
 	if err != nil {
 		return nil, err
 	}
-	for _, v := range all.Volumes {
-		if match, _ := path.Match(pattern, v.Name); match && v.State == state.VolumeMounted.String() && v.MirrorOf == "" {
+	selected := map[uint32]bool{}
+	for _, v := range all.Volumes { // by their numbers, so each follows the one that contains it
+		match, _ := path.Match(pattern, v.Name)
+		if selected[v.Id] = match || !alone && v.Parent != nil && selected[*v.Parent]; selected[v.Id] && v.State == state.VolumeMounted.String() && v.MirrorOf == "" {
 			found = append(found, v)
 		}
 	}
@@ -53,7 +55,7 @@ type rotation struct {
 func (r rotation) run(ctx context.Context) error {
 	listing, cancel := context.WithTimeout(ctx, snapshotLimit)
 	defer cancel()
-	all, err := matching(listing, r.volumes, r.Volume)
+	all, err := matching(listing, r.volumes, r.Volume, r.Alone)
 	if err != nil {
 		return err
 	}

@@ -19,15 +19,19 @@ import (
 
 // volumeSet is the snapshots of volumes, by name.
 type volumeSet struct {
-	mu   sync.Mutex
-	of   map[string][]*api.Snapshot
-	full string // a volume that takes no snapshots
+	mu      sync.Mutex
+	of      map[string][]*api.Snapshot
+	parents map[string]uint32
+	full    string // a volume that takes no snapshots
 }
 
 func (s *volumeSet) List(context.Context, *api.ListVolumesRequest) (*api.ListVolumesResponse, error) {
 	r := &api.ListVolumesResponse{}
 	for i, name := range slices.Sorted(maps.Keys(s.of)) {
 		r.Volumes = append(r.Volumes, &api.Volume{Id: uint32(i), Name: name, State: "mounted"})
+		if parent, ok := s.parents[name]; ok {
+			r.Volumes[i].Parent = &parent
+		}
 	}
 	return r, nil
 }
@@ -109,8 +113,19 @@ func TestScheduleWithPattern(t *testing.T) {
 	}
 
 	for pattern, class := range map[string]errs.Class{"home-[": errs.Invalid, "none*": errs.NotFound} {
-		if _, err := matching(t.Context(), set, pattern); !errs.Has(err, class) {
+		if _, err := matching(t.Context(), set, pattern, false); !errs.Has(err, class) {
 			t.Errorf("%s: %v", pattern, err)
+		}
+	}
+}
+
+func TestPatternIncludesNestedVolumes(t *testing.T) {
+	set := &volumeSet{of: map[string][]*api.Snapshot{"a": nil, "home": nil, "inner": nil, "innermost": nil, "other": nil},
+		parents: map[string]uint32{"home": 0, "inner": 1, "innermost": 2, "other": 0}}
+	for alone, want := range map[bool][]string{false: {"home", "inner", "innermost"}, true: {"home"}} {
+		found, err := matching(t.Context(), set, "h*", alone)
+		if !slices.EqualFunc(found, want, func(v *api.Volume, name string) bool { return v.Name == name }) {
+			t.Errorf("alone: %v; found %v: %v", alone, found, err)
 		}
 	}
 }

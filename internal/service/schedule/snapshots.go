@@ -50,7 +50,7 @@ func (s *Server) rotate(ctx context.Context, e *entry) error {
 	ctx, cancel := context.WithTimeout(ctx, snapshotLimit)
 	defer cancel()
 	snap := e.Last.Snapshot
-	if _, err := s.cfg.Volumes.Snapshot(ctx, &api.SnapshotRequest{Volume: e.Volume, Name: snap.Name, Taken: timestamppb.New(time.Unix(0, snap.Taken))}); err != nil {
+	if _, err := s.cfg.Volumes.Snapshot(ctx, &api.SnapshotRequest{Volume: e.Volume, Name: snap.Name, Nested: !e.Alone, Taken: timestamppb.New(time.Unix(0, snap.Taken))}); err != nil {
 		return err
 	}
 	list, err := s.cfg.Volumes.ListSnapshots(ctx, &api.ListSnapshotsRequest{Volume: e.Volume})
@@ -66,7 +66,7 @@ func (s *Server) rotate(ctx context.Context, e *entry) error {
 		return err
 	}
 	for _, old := range expired {
-		if _, err := s.cfg.Volumes.DeleteSnapshot(ctx, &api.DeleteSnapshotRequest{Volume: e.Volume, Name: old.Name}); err != nil && !errs.Has(err, errs.NotFound) {
+		if _, err := s.cfg.Volumes.DeleteSnapshot(ctx, &api.DeleteSnapshotRequest{Volume: e.Volume, Name: old.Name, Nested: true}); err != nil && !errs.Has(err, errs.NotFound) {
 			return err
 		}
 	}

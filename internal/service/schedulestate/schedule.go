@@ -19,6 +19,7 @@ type Schedule struct {
 	Digests map[string][]byte  `cbor:"5,keyasint,omitempty"` // of each setting of Job, to recognize a change
 	Volume  string             `cbor:"6,keyasint,omitempty"` // a name, or a pattern of names
 	Keep    uint32             `cbor:"7,keyasint,omitempty"`
+	Alone   bool               `cbor:"16,keyasint,omitempty"` // the volumes inside those of Volume get no snapshots
 	Backup  string             `cbor:"14,keyasint,omitempty"` // the destination, if Job is a backup of the cluster
 
 	Progress  Progress   `cbor:"8,keyasint"`

@@ -226,6 +226,7 @@ func (sv *Service) describeRecord(v state.Volume) *api.Volume {
 	out.Offline, out.Session, out.MirrorOf = set.Offline, set.Session, api.Text(set.Mirror.Site)
 	if v.ID != 0 {
 		out.Created, out.Maker = timestamppb.New(time.Unix(0, v.Created)), api.Text(v.Maker.String())
+		out.Parent = new(uint32(v.Dir.Volume()))
 	}
 	if set.EC.Valid() {
 		out.Stripes = &api.Stripes{Data: uint32(set.EC.K), Parity: uint32(set.EC.M), Unconverted: sv.cfg.Converter.Unconverted(v.ID, set.EC)}

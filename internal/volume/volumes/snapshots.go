@@ -78,32 +78,46 @@ func (sv *Service) Snapshot(ctx context.Context, req *api.SnapshotRequest) (*api
 	if err != nil {
 		return fail(err)
 	}
-	if err := sv.flushOwn(ctx, v.ID); err != nil {
-		return fail(err)
-	}
-	ctx, cancel := context.WithTimeout(ctx, finishLimit)
-	defer cancel()
-	q := server.SnapshotRequest{Caller: server.Caller{Group: v.ID.Group()}, Name: req.Name, Time: time.Now().UnixNano()}
+	taken := time.Now()
 	if req.Taken != nil {
-		q.Time = req.Taken.AsTime().UnixNano()
+		taken = req.Taken.AsTime()
 	}
-	var r server.SnapshotReply
-	for i := 2; ; i++ {
-		if _, err = sv.cfg.Replicas.CallLeader(ctx, v, server.MethodSnapshot, q, &r); !req.Unique || !errs.Has(err, errs.Exists) || i > maxUnique {
-			break
-		}
-		q.Name = fmt.Sprintf("%s-%d", req.Name, i)
-	}
-	switch errs.ClassOf(err) {
-	case errs.Exists:
-		err = errs.E(errs.Exists, "", "", "the volume already has a snapshot %s, or is still deleting one of that name", req.Name).WithRemedy("unum volume snapshots %s, and choose another name; or unum volume snapshot --delete %s %s", v.Name, v.Name, req.Name)
-	case errs.TooLarge:
-		err = errs.E(errs.TooLarge, "", "", "the volume already has %d snapshots", meta.MaxSnapshots).WithRemedy("unum volume snapshots %s; unum volume snapshot --delete %s SNAPSHOT", v.Name, v.Name)
-	}
+	r, err := sv.takeSnapshot(ctx, v, req.Name, taken, req.Unique)
 	if err != nil {
 		return fail(err)
 	}
-	return &api.SnapshotResponse{Snapshot: showSnapshot(v, sv.Path(ctx, v), r.Snapshot), Without: sv.missed(r)}, nil
+	finding, cancel := context.WithTimeout(ctx, finishLimit)
+	defer cancel()
+	resp := &api.SnapshotResponse{Snapshot: showSnapshot(v, sv.Path(finding, v), r.Snapshot), Without: sv.missed(r)}
+	if req.Nested {
+		if err := sv.snapshotNested(ctx, v.ID, req.Unique, resp); err != nil {
+			return nil, err
+		}
+	}
+	return resp, nil
+}
+
+// takeSnapshot takes a snapshot of one volume. With unique, it changes a name that is in use.
+func (sv *Service) takeSnapshot(ctx context.Context, v state.Volume, name string, taken time.Time, unique bool) (r server.SnapshotReply, err error) {
+	if err := sv.flushOwn(ctx, v.ID); err != nil {
+		return r, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, finishLimit)
+	defer cancel()
+	q := server.SnapshotRequest{Caller: server.Caller{Group: v.ID.Group()}, Name: name, Time: taken.UnixNano()}
+	for i := 2; ; i++ {
+		if _, err = sv.cfg.Replicas.CallLeader(ctx, v, server.MethodSnapshot, q, &r); !unique || !errs.Has(err, errs.Exists) || i > maxUnique {
+			break
+		}
+		q.Name = fmt.Sprintf("%s-%d", name, i)
+	}
+	switch errs.ClassOf(err) {
+	case errs.Exists:
+		err = errs.E(errs.Exists, "", "", "the volume already has a snapshot %s, or is still deleting one of that name", name).WithRemedy("unum volume snapshots %s, and choose another name; or unum volume snapshot --delete %s %s", v.Name, v.Name, name)
+	case errs.TooLarge:
+		err = errs.E(errs.TooLarge, "", "", "the volume already has %d snapshots", meta.MaxSnapshots).WithRemedy("unum volume snapshots %s; unum volume snapshot --delete %s SNAPSHOT", v.Name, v.Name)
+	}
+	return r, err
 }
 
 // flushOwn flushes this node's changes before a snapshot. Around an outage, the leader may get the request and yet not
@@ -218,19 +232,29 @@ func (sv *Service) DeleteSnapshot(ctx context.Context, req *api.DeleteSnapshotRe
 	if err != nil {
 		return fail(errs.Wrap(err, "volume", req.Volume))
 	}
+	if req.Nested { // first, because only the outer snapshot leads to them
+		err = sv.deleteNested(ctx, v, req.Name)
+	}
+	if err == nil {
+		err = sv.dropSnapshot(ctx, v, req.Name)
+	}
+	if err != nil {
+		return fail(err)
+	}
+	return &api.DeleteSnapshotResponse{}, nil
+}
+
+func (sv *Service) dropSnapshot(ctx context.Context, v state.Volume, name string) error {
 	ctx, cancel := context.WithTimeout(ctx, finishLimit)
 	defer cancel()
-	twice, err := sv.cfg.Replicas.CallLeader(ctx, v, server.MethodDropSnapshot, server.DropSnapshotRequest{Caller: server.Caller{Group: v.ID.Group()}, Name: req.Name}, nil)
+	twice, err := sv.cfg.Replicas.CallLeader(ctx, v, server.MethodDropSnapshot, server.DropSnapshotRequest{Caller: server.Caller{Group: v.ID.Group()}, Name: name}, nil)
 	switch {
 	case errs.Has(err, errs.NotFound) && twice:
 		err = nil
 	case errs.Has(err, errs.NotFound):
 		err = errs.E(errs.NotFound, "", "", "volume %s has no such snapshot", v.Name).WithRemedy("unum volume snapshots %s", v.Name)
 	}
-	if err != nil {
-		return fail(err)
-	}
-	return &api.DeleteSnapshotResponse{}, nil
+	return err
 }
 
 // noSnapshots is an error of class NotEmpty if a volume has snapshots: they would go with it.
