@@ -7,7 +7,6 @@ import (
 	"testing"
 
 	"github.com/unum-os/unum/internal/base/testenv"
-	"github.com/unum-os/unum/internal/sys/kernel"
 	"github.com/unum-os/unum/test/harness"
 )
 
@@ -95,9 +94,6 @@ func (c spreadLab) likeLocal(programs, script string) {
 func TestSpreadOnTwoNodes(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Jobs)
 	t.Parallel()
-	if !kernel.HasMountSetattr() {
-		t.Skip("before Linux 5.12, a job cannot have another node's files")
-	}
 	upForSpread(t, 2).likeLocal("sh", `cd /tmp; for i in 1 2; do echo $i > in; sh -c 'cat; rm in; cp /bin/echo new' < in > out; ./new $(cat out); done
 		seq 3 | sh -c 'paste - $0; exit 7' <(seq 4 6) || echo $?`)
 }

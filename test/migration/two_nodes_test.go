@@ -6,7 +6,6 @@ import (
 
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/job/migrate/criu"
-	"github.com/unum-os/unum/internal/sys/kernel"
 	"github.com/unum-os/unum/test/harness"
 )
 
@@ -14,9 +13,6 @@ import (
 func TestJobsOnTwoNodes(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Migration)
 	t.Parallel()
-	if !kernel.HasMountSetattr() {
-		t.Skip("before Linux 5.12, a node refuses images and containers, and CRIU cannot save these programs")
-	}
 	testenv.CRIU(t, criu.Find)
 	testenv.Program(t, "runc")
 	testenv.Program(t, "sqlite3")

@@ -437,7 +437,7 @@ func (l *Log) grow() bool {
 	m.mu.Unlock()
 	if cold { // all at once: a fault for each page costs much more
 		err := unix.Madvise(m.b[memorySegments+i*segmentSize:][:segmentSize], unix.MADV_POPULATE_WRITE)
-		if err != nil && err != unix.EINVAL { // EINVAL: before Linux 5.14
+		if err != nil {
 			m.mu.Lock()
 			m.cold = append(m.cold, i)
 			m.mu.Unlock()

@@ -108,8 +108,8 @@ func (m *Service) Fits(l *proto.Launch) (e *proto.Ending, decided bool) {
 	ctx, cancel := m.cfg.Patiently(context.Background(), driver.StartTimeout)
 	defer cancel()
 	var c Saved
-	err := migrate.CheckPeriodic(l.Every)
-	if err == nil && (l.Incarnation > 1 || l.From != nil) {
+	var err error
+	if l.Incarnation > 1 || l.From != nil {
 		if c, err = m.source(ctx, l); neverSaved(l, err) {
 			c, err = Saved{}, nil
 		} else if err != nil && !transient(err) {
@@ -143,9 +143,6 @@ func transient(err error) bool {
 // Load reads and checks the checkpoint before the job is recorded on this node. The job's directory exists.
 func (r *Resumption) Load(ctx context.Context) (err error) {
 	j, m := r.j, r.m
-	if err := migrate.CheckPeriodic(r.l.Every); err != nil {
-		return err
-	}
 	if r.l.From == nil && r.l.Incarnation == 1 {
 		return r.begin(ctx)
 	}

@@ -21,7 +21,6 @@ import (
 	"github.com/unum-os/unum/internal/job/driver/runc"
 	"github.com/unum-os/unum/internal/job/imagebuild/userns"
 	"github.com/unum-os/unum/internal/job/rootfs/image"
-	"github.com/unum-os/unum/internal/sys/kernel"
 )
 
 // searchPath is the PATH of a build's job.
@@ -91,7 +90,7 @@ func isolate() error {
 	if err := unix.Mount(cacheDir(), cacheDir(), "", unix.MS_BIND, ""); err != nil { // endOthers detaches it with all that buildah mounts
 		return err
 	}
-	return kernel.MountSetattr(unix.AT_FDCWD, "/sys", unix.AT_RECURSIVE, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY})
+	return unix.MountSetattr(unix.AT_FDCWD, "/sys", unix.AT_RECURSIVE, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY})
 }
 
 // endOthers ends all other processes of the PID namespace, and removes buildah's mounts.

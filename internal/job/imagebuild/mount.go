@@ -13,7 +13,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/sys/kernel"
 )
 
 // mountContext shows an order's context read-only at a new directory. buildah 1.28 applies .dockerignore to no bind
@@ -27,7 +26,7 @@ func mountContext(ctx context.Context, o *order, at string) error {
 	}
 	err := unix.Mount(o.Context, at, "", unix.MS_BIND|unix.MS_REC, "")
 	if err == nil {
-		err = kernel.MountSetattr(unix.AT_FDCWD, at, unix.AT_RECURSIVE, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY})
+		err = unix.MountSetattr(unix.AT_FDCWD, at, unix.AT_RECURSIVE, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY})
 	}
 	return errs.Wrap(err, "mount the build context", o.Context)
 }

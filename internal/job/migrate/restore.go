@@ -68,9 +68,6 @@ func (m *Service) check(ctx context.Context, p *Proposal, prudent bool) (f fit, 
 	if err := proto.CheckProcessor(&p.Record); err != nil {
 		return f, err
 	}
-	if err := CheckPeriodic(p.Record.Local.Every); err != nil {
-		return f, err
-	}
 	if err := p.Holds.Fits(p.Record.Local.Limits.Bind); err != nil {
 		return f, err
 	}

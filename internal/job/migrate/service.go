@@ -37,7 +37,6 @@ import (
 	"github.com/unum-os/unum/internal/job/jobnet"
 	"github.com/unum-os/unum/internal/job/migrate/criu"
 	"github.com/unum-os/unum/internal/job/migrate/inspect"
-	"github.com/unum-os/unum/internal/job/migrate/waits"
 	"github.com/unum-os/unum/internal/job/proto"
 )
 
@@ -204,17 +203,6 @@ func (m *Service) Usable(ctx context.Context) error {
 	_, err := m.criu.Abilities(ctx)
 	return err
 }
-
-// CheckPeriodic refuses a job that is checkpointed every so many nanoseconds, if each freeze restarts timeouts on this
-// kernel. A wait longer than the interval would never end.
-func CheckPeriodic(every int64) error {
-	if every > 0 && !keepsDeadlines() {
-		return errs.E(errs.NotSupported, "", "", "--checkpoint-every needs Linux 5.14: on this kernel, each checkpoint would restart the job's timeouts")
-	}
-	return nil
-}
-
-var keepsDeadlines = waits.KeepsDeadlines // tests replace it
 
 // Fits returns an error if a dumped job cannot be restored on this node. With admit, the node's load counts too.
 func (m *Service) Fits(ctx context.Context, p *Proposal, admit bool) error {

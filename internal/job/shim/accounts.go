@@ -8,8 +8,6 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
-
-	"github.com/unum-os/unum/internal/sys/kernel"
 )
 
 // maxAccounts bounds /etc/passwd and /etc/group of a job's home, in bytes.
@@ -106,7 +104,7 @@ func mountReadOnly(dir int, path string, fd int) error {
 		return err
 	}
 	defer unix.Close(tree)
-	if err := kernel.MountSetattr(tree, "", unix.AT_EMPTY_PATH, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}); err != nil {
+	if err := unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}); err != nil {
 		return err
 	}
 	return unix.MoveMount(tree, "", fd, "", unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_EMPTY_PATH)

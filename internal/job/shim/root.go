@@ -13,7 +13,6 @@ import (
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/rootfs/deps"
 	"github.com/unum-os/unum/internal/job/rootfs/mounts"
-	"github.com/unum-os/unum/internal/sys/kernel"
 )
 
 // maxTop bounds the names in a job's root directory: each is a mount.
@@ -60,7 +59,7 @@ func (sp *Spec) enter() error {
 	if err := sp.fillTop(top); err != nil {
 		return err
 	}
-	if err := errors.Join(sp.coverEtc(top, top), kernel.MountSetattr(top, "", unix.AT_EMPTY_PATH, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY})); err != nil {
+	if err := errors.Join(sp.coverEtc(top, top), unix.MountSetattr(top, "", unix.AT_EMPTY_PATH, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY})); err != nil {
 		return err
 	}
 	return sp.pivot(top)
@@ -214,7 +213,7 @@ func graft(top int, name string, dir int, path string, flags uint, attrs uint64)
 		err = nil
 	}
 	if err == nil && attrs != 0 {
-		err = kernel.MountSetattr(tree, "", unix.AT_EMPTY_PATH, &unix.MountAttr{Attr_set: attrs})
+		err = unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH, &unix.MountAttr{Attr_set: attrs})
 	}
 	if err != nil {
 		return err

@@ -8,7 +8,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/auth/idmap"
-	"github.com/unum-os/unum/internal/sys/kernel"
 )
 
 // secretsDir is where a job finds its secrets.
@@ -50,7 +49,7 @@ func (sp *Spec) mountSecrets() error {
 			return err
 		}
 	}
-	return os.NewSyscallError("mount_setattr", kernel.MountSetattr(dir, "", unix.AT_EMPTY_PATH, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}))
+	return os.NewSyscallError("mount_setattr", unix.MountSetattr(dir, "", unix.AT_EMPTY_PATH, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}))
 }
 
 // mountMemory mounts a file system that is never swapped out, two levels below the root, and returns its descriptor.

@@ -13,7 +13,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/backoff"
-	"github.com/unum-os/unum/internal/sys/kernel"
 	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
@@ -140,7 +139,7 @@ func mountOver(m *procinfo.Mount, source int) error {
 	at, err := openExactly(m.Mountpoint)
 	if err == nil {
 		defer unix.Close(at)
-		err = kernel.MountSetattr(source, "", unix.AT_EMPTY_PATH, &attr)
+		err = unix.MountSetattr(source, "", unix.AT_EMPTY_PATH, &attr)
 	}
 	if err == nil {
 		err = unix.MoveMount(source, "", at, "", unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_EMPTY_PATH)

@@ -10,7 +10,6 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/job/driver/process"
-	"github.com/unum-os/unum/internal/job/migrate/waits"
 	"github.com/unum-os/unum/internal/sys/kernel"
 )
 
@@ -21,12 +20,11 @@ type kernelFacts struct {
 	fuseErr error // why fuse is unknown
 	pidsErr error // why PIDs are not unique in the cluster
 
-	mountSetattr, keepsDeadlines, passRights bool
+	passRights bool
 }
 
 func (m *Machine) kernel(context.Context) []Finding {
-	k := kernelFacts{release: kernel.Release(), pidsErr: process.CheckPIDs(),
-		mountSetattr: kernel.HasMountSetattr(), keepsDeadlines: waits.KeepsDeadlines(), passRights: kernel.HasPassRights()}
+	k := kernelFacts{release: kernel.Release(), pidsErr: process.CheckPIDs(), passRights: kernel.HasPassRights()}
 	k.fuse, k.fuseErr = fusefs.Probe()
 	return k.findings(osRelease())
 }
@@ -44,10 +42,6 @@ type kernelFeature struct {
 
 func (k kernelFacts) features() []kernelFeature {
 	return []kernelFeature{
-		{"kernel-mounts", Wanted, k.mountSetattr, false, [2]int{5, 12}, "restrict the mounts of jobs",
-			"transactions, containers, and jobs with an image, secrets or another root do not start on this node"},
-		{"kernel-timeouts", Wanted, k.keepsDeadlines, false, [2]int{5, 14}, "keep a job's timeouts across a freeze",
-			"a migration or checkpoint restarts the job's timeouts, and jobs with --checkpoint-every do not run on this node"},
 		{"kernel-names", Wanted, k.fuse.ExpiresNames, true, [2]int{6, 5}, "cache file names of /unum for seconds",
 			"scans of large trees are slower, other nodes may wait half a second for a directory that this one has just used, and jobs that use another node's files start slowly"},
 		{"kernel-append-mappings", Info, k.fuse.MapsDirect, true, [2]int{6, 6}, "map a file that is open for appending",
@@ -65,7 +59,9 @@ func (k kernelFacts) findings(dist distribution) []Finding {
 	tooOld := kernel.CheckRelease(k.release)
 	out := []Finding{
 		findingOf(Finding{Code: "kernel", Severity: Needed, Text: "Linux " + k.release, Effect: "the node does not start"}, tooOld),
-		// This holds on every supported kernel. The finding stays because scripts may look for its code.
+		// These hold on every supported kernel. The findings stay because scripts may look for their codes.
+		findingOf(Finding{Code: "kernel-mounts", Severity: Info, Text: "the kernel can restrict the mounts of jobs", Effect: "the node does not start"}, tooOld),
+		findingOf(Finding{Code: "kernel-timeouts", Severity: Info, Text: "the kernel can keep a job's timeouts across a freeze", Effect: "the node does not start"}, tooOld),
 		findingOf(Finding{Code: "kernel-restart", Severity: Info, Text: "/unum stays mounted while the daemon restarts", Effect: "the node does not start"}, tooOld),
 	}
 	for _, feature := range k.features() {

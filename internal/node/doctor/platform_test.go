@@ -15,13 +15,13 @@ var bookworm = distribution{"ID": "debian", "VERSION_ID": "12"}
 
 // The probes decide the findings, whatever the release says.
 func TestKernelFindings(t *testing.T) {
-	debian12 := kernelFacts{release: "6.1.0-37-amd64", mountSetattr: true, keepsDeadlines: true, fuse: fusefs.Features{ExpiresNames: true, CopiesPages: true}}
+	debian12 := kernelFacts{release: "6.1.0-37-amd64", fuse: fusefs.Features{ExpiresNames: true, CopiesPages: true}}
 	for want, k := range map[string]kernelFacts{
 		"kernel-append-mappings fuse-passthrough kernel-mappings kernel-descriptors": debian12,
-		"kernel-mounts kernel-timeouts kernel-names kernel-append-mappings fuse-passthrough kernel-descriptors job-pids": {
+		"kernel-names kernel-append-mappings fuse-passthrough kernel-descriptors job-pids": {
 			release: "7.0.1", pidsErr: errors.New("too low\ntry: sysctl")},
 		"kernel-names kernel-append-mappings fuse-passthrough kernel-mappings": {
-			release: "5.15.0", mountSetattr: true, keepsDeadlines: true, passRights: true, fuseErr: os.ErrPermission},
+			release: "5.15.0", passRights: true, fuseErr: os.ErrPermission},
 	} {
 		var failed []string
 		fs := k.findings(bookworm)

@@ -28,5 +28,5 @@
 // Handle and Name return bare error numbers, to which the caller adds the path that its user knows. File and Walker
 // return a *fs.PathError. Calls are repeated after EINTR and ESTALE, which the shared file system can return.
 //
-// The package needs Linux 5.10 and /proc. The front end links it, so it must import nothing heavy.
+// The package needs /proc. The front end links it, so it must import nothing heavy.
 package beneath

@@ -1,13 +1,14 @@
-// Package kernel finds out what the running Linux kernel can do, and wraps the system calls that some supported
-// kernels lack. Package fusefs does the same for FUSE.
+// Package kernel finds out what the running Linux kernel can do. Package fusefs does the same for FUSE.
 //
 // Invariants: a probe changes nothing. Versions are compared only where no such probe exists.
 //
-// On failure: a missing system call is either replaced by an equivalent, or reported with the release that has it.
+// On failure: a probe that fails counts as a missing feature.
 package kernel
 
 import (
 	"fmt"
+	"math"
+	"os"
 
 	"golang.org/x/sys/unix"
 
@@ -16,6 +17,11 @@ import (
 
 // The oldest supported release. docs/reference/kernels.md lists what Unum does without each later feature.
 const oldestMajor, oldestMinor = 5, 15
+
+// CloseOnExecFrom keeps the programs that this process starts from inheriting its descriptors from first on.
+func CloseOnExecFrom(first int) error {
+	return os.NewSyscallError("close_range", unix.CloseRange(uint(first), math.MaxUint32, unix.CLOSE_RANGE_CLOEXEC))
+}
 
 // Release returns the kernel's release, as uname -r prints it.
 func Release() string {

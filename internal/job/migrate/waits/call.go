@@ -2,25 +2,14 @@ package waits
 
 import (
 	"errors"
-	"sync"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/sys/ptrace"
 )
 
-// mark is added to the number of a call that has a deadline.
+// mark is added to the number of a call that has a deadline. The kernel ignores the upper half of that number.
 const mark = 0x756e756d << 32
-
-// canMark reports whether the kernel ignores the mark. On amd64 it does since Linux 5.14.
-var canMark = sync.OnceValue(func() bool {
-	number := uint64(mark | unix.SYS_GETPID)
-	_, _, errno := unix.RawSyscall(uintptr(number), 0, 0, 0)
-	return errno == 0
-})
-
-// KeepsDeadlines reports whether a timeout survives a freeze on this kernel. Otherwise each freeze restarts it.
-func KeepsDeadlines() bool { return canMark() }
 
 // The kernel's own results for an interrupted call, which a program never sees. Each says when the call is repeated.
 const (

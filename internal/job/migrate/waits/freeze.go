@@ -139,7 +139,7 @@ func rearm(job Job, criu int, waits []Wait, each func(*call, Wait)) error {
 		if !ok {
 			return nil
 		}
-		c := &call{thread: t, via: p.Thread(inner), number: w.Number, marked: w.Left != 0 && canMark(), at: w.At, code: unix.Errno(w.Code)}
+		c := &call{thread: t, via: p.Thread(inner), number: w.Number, marked: w.Left != 0, at: w.At, code: unix.Errno(w.Code)}
 		if c.regs, err = ptrace.GetRegs(c.via); err != nil || *c.regs.PC() != w.At {
 			return err
 		}

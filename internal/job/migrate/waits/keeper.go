@@ -59,7 +59,7 @@ func (k *Keeper) repair(c *call) (due time.Time, err error) {
 	switch left, exact := c.remainder(); {
 	case c.marked && k.due[c.thread] != nil:
 		due = k.due[c.thread].at
-	case timeout < shortest || !canMark():
+	case timeout < shortest:
 	case exact && left != forever && (c.code != 0 || before.switches != 0): // else the call may not have begun
 		due = time.Now().Add(left)
 	case !before.since.IsZero():

@@ -11,7 +11,6 @@ import (
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/sys/beneath"
-	"github.com/unum-os/unum/internal/sys/kernel"
 )
 
 // Attach mounts the sources below root, which is the root of a migratable job that has not started. image is its overlay.
@@ -43,7 +42,7 @@ func (s *Set) Attach(image, root int) error {
 		}
 		defer at.Close()
 		attached = append(attached, at.Path)
-		if err := kernel.MountSetattr(tree, "", unix.AT_EMPTY_PATH|unix.AT_RECURSIVE, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_NOSUID}); err != nil {
+		if err := unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH|unix.AT_RECURSIVE, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_NOSUID}); err != nil {
 			return err
 		}
 		return mountAt(at, tree, kind)

@@ -9,7 +9,6 @@ import (
 
 	"github.com/unum-os/unum/internal/auth/idmap"
 	"github.com/unum-os/unum/internal/sys/beneath"
-	"github.com/unum-os/unum/internal/sys/kernel"
 )
 
 // Driver is the part of a node's device driver that an image needs. Root has chosen it.
@@ -45,7 +44,7 @@ func (d *Driver) bind(root int, f DriverFile) error {
 	defer unix.Close(tree)
 	var st unix.Stat_t
 	attr := unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY | unix.MOUNT_ATTR_NOSUID | unix.MOUNT_ATTR_NODEV, Propagation: unix.MS_PRIVATE}
-	if err := errors.Join(unix.Fstat(tree, &st), kernel.MountSetattr(tree, "", unix.AT_EMPTY_PATH|unix.AT_RECURSIVE, &attr)); err != nil {
+	if err := errors.Join(unix.Fstat(tree, &st), unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH|unix.AT_RECURSIVE, &attr)); err != nil {
 		return err
 	}
 	kind := st.Mode & unix.S_IFMT

@@ -18,7 +18,6 @@ import (
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/job/rootfs/attrs"
 	"github.com/unum-os/unum/internal/sys/beneath"
-	"github.com/unum-os/unum/internal/sys/kernel"
 )
 
 // Set is the mounts of one job. A nil Set has none. Its methods need root, in the job's own mount namespace.
@@ -140,7 +139,7 @@ func (s *Set) detached(image int, m jobstate.Mount) (tree int, kind uint32, err 
 	if err != nil {
 		return -1, 0, err
 	}
-	if err = kernel.MountSetattr(tree, "", unix.AT_EMPTY_PATH|unix.AT_RECURSIVE, &attr); err != nil {
+	if err = unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH|unix.AT_RECURSIVE, &attr); err != nil {
 		unix.Close(tree)
 	}
 	return tree, kind, os.NewSyscallError("mount_setattr", err)

@@ -19,7 +19,6 @@ import (
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/rootfs/mounts"
 	"github.com/unum-os/unum/internal/job/shim"
-	"github.com/unum-os/unum/internal/sys/kernel"
 )
 
 // preparation collects what runc is to bind into the container.
@@ -62,7 +61,7 @@ func mountNew(kind, dir string, flags uintptr) error {
 }
 
 func restrict(dir string, attributes uint64) error {
-	if err := kernel.MountSetattr(unix.AT_FDCWD, dir, unix.AT_RECURSIVE, &unix.MountAttr{Attr_set: attributes}); err != nil {
+	if err := unix.MountSetattr(unix.AT_FDCWD, dir, unix.AT_RECURSIVE, &unix.MountAttr{Attr_set: attributes}); err != nil {
 		return &fs.PathError{Op: "restrict the mount", Path: dir, Err: err}
 	}
 	return nil
