@@ -11,6 +11,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/idmapfs"
 	"github.com/unum-os/unum/internal/fs/inproc"
+	"github.com/unum-os/unum/internal/fs/lostfound"
 	"github.com/unum-os/unum/internal/fs/rollback"
 	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/fs/sitefs"
@@ -53,6 +54,11 @@ func (f *fileParts) open(undo *cleanup, above fileHooks) (err error) {
 	cfg, s := f.cfg, f.store
 	if err := f.openAccounts(above); err != nil {
 		return err
+	}
+	s.lost.Announce = func(r lostfound.Rest) {
+		if !r.Redone {
+			f.tellUser(f.people.Map().ToLocal.Of(idmap.User, r.Owner), lostNotice(r, cfg.Hostname))
+		}
 	}
 	if cfg.Memory != nil {
 		f.kept = fusefs.WithoutMount(cfg.Memory)

@@ -15,8 +15,8 @@ import (
 const (
 	// explainAfter is how long a program waits for a reserved file before its user is told why. A successor never waits that long.
 	explainAfter = 2 * time.Second
-	// waitGap is the pause between two refusals of one thread that begins a new wait.
-	waitGap = time.Second
+	// waitGap is the pause between two refusals of one thread that begins a new wait. A lock is refused every second.
+	waitGap = 2 * time.Second
 )
 
 // reservedWaits tells users why their programs wait for an unresponsive node, once in each reservation.

@@ -176,7 +176,6 @@ func TestFullDisk(t *testing.T) {
 	}
 }
 
-// Beyond the bounds nothing more is taken, and that is counted.
 // What a job redoes after its checkpoint is no cause for a warning, until it threatens to fill the store.
 func TestRedoneChangesAlarmLate(t *testing.T) {
 	m := newDisk(t)
@@ -194,8 +193,26 @@ func TestRedoneChangesAlarmLate(t *testing.T) {
 	}
 }
 
-func TestBounds(t *testing.T) {
+func TestOnlyTheDiskLimitsKeep(t *testing.T) {
 	s := open(t, newDisk(t))
+	announced := 0
+	s.Announce = func(Rest) { announced++ }
+	var files []File
+	for owner := range uint32(maxRests + 1) {
+		files = append(files, sample("a", owner))
+	}
+	files[0].Committed = slices.Repeat([]meta.Extent{{Len: 1 << 20, Data: make([]byte, 1<<20)}}, maxHeld>>20)
+	s.Keep(Rest{}, files)
+	if n := s.Summary(); n.Rests != len(files) || announced != len(files) || n.Held+int(n.Dropped) != 0 || n.Bytes < maxHeld {
+		t.Errorf("%+v, and %d are announced", n, announced)
+	}
+}
+
+// What neither the disk nor the memory takes is counted.
+func TestBounds(t *testing.T) {
+	m := newDisk(t)
+	m.SetSize(keepFree + 1<<20)
+	s := open(t, m)
 	big := make([]byte, 1<<20)
 	f := sample("a", 1)
 	f.Changed = nil

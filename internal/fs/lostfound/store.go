@@ -22,12 +22,11 @@ import (
 )
 
 const (
-	// maxRests is how many rests are kept: a list of them is one answer.
+	// maxRests is from how many rests on Put refuses more. Keep cannot refuse, and only the disk limits it.
 	maxRests = 1000
-	// maxBytes is how much content they may have together: many times what
-	// can be pending on a node.
+	// maxBytes is the same for their content.
 	maxBytes = 1 << 30
-	// maxHeld is how much content may be held in memory.
+	// maxHeld is how much content may stay in memory while the disk refuses it.
 	maxHeld = 256 << 20
 	// keepFree is what a rest leaves free on the disk, for the groups' logs.
 	keepFree = 64 << 20
@@ -40,6 +39,9 @@ type Store struct {
 	fs  disk.FS
 	dir string
 	log *slog.Logger
+
+	// Announce, if it is set before the first Keep, is told of each rest that Keep has added. It must not block.
+	Announce func(Rest)
 
 	writing sync.Mutex // one writes or removes at a time
 	needed  sync.Map   // its keys are the journalHead.Tx of all journals
@@ -112,45 +114,72 @@ func (s *Store) head(name string) (r Rest, err error) {
 }
 
 // Keep takes the files that a loss left, which belong to the store from now on,
-// and returns when they are on disk, if it takes them. r says what is common to
+// and returns when they are on disk, if that has room. r says what is common to
 // all; there is a rest for each owner.
 func (s *Store) Keep(r Rest, files []File) {
 	owners := map[uint32][]File{}
 	for _, f := range files {
 		owners[f.Attr.Uid] = append(owners[f.Attr.Uid], f)
 	}
+	var added []*kept
 	s.mu.Lock()
-	var all, held int64
-	for _, k := range s.rests {
-		all += k.Bytes
-		if k.Held {
-			held += k.Bytes
-		}
-	}
 	for owner, fs := range owners {
 		k := &kept{Rest: r, files: fs}
 		k.ID, k.Owner, k.Files, k.Bytes, k.Held = s.next, owner, len(fs), size(fs), true
-		tooMuch := func() bool { return all+k.Bytes > maxBytes || held+k.Bytes > maxHeld }
-		if tooMuch() { // the volume has what was committed, as long as nobody changes it
-			for i := range fs {
-				fs[i].Known, fs[i].Committed = false, nil
-			}
-			k.Bytes = size(fs)
-		}
-		if len(s.rests) >= maxRests || tooMuch() {
-			s.dropped += max(k.Bytes, 1)
-			for i := range fs {
-				s.log.Error("lost changes dropped: too many are already stored", "path", fs[i].Path, "inode", uint64(fs[i].Attr.Ino), "bytes", fs[i].bytes())
-			}
-			continue
-		}
-		all, held = all+k.Bytes, held+k.Bytes
 		s.next++
-		s.rests[k.ID] = k
-		s.log.Error("unflushed changes set aside", "lost", k.ID, "uid", owner, "files", k.Files, "bytes", k.Bytes)
+		s.rests[k.ID], added = k, append(added, k)
 	}
 	s.mu.Unlock()
 	s.write()
+	if s.shedHeld(added) {
+		s.write()
+	}
+	for _, k := range added {
+		if r, err := s.Get(k.ID); err == nil {
+			s.log.Error("unflushed changes set aside", "lost", r.ID, "uid", r.Owner, "files", r.Files, "bytes", r.Bytes)
+			if s.Announce != nil {
+				s.Announce(r)
+			}
+		}
+	}
+}
+
+// shedHeld keeps the held rests within maxHeld at the cost of the added ones, and reports whether any has shrunk. Their committed
+// content goes first, because the volume has it as long as nobody changes it.
+func (s *Store) shedHeld(added []*kept) (shrunk bool) {
+	s.writing.Lock()
+	defer s.writing.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	var held int64
+	for _, k := range s.rests {
+		if k.Held && !slices.Contains(added, k) {
+			held += k.Bytes
+		}
+	}
+	for _, k := range added {
+		if !k.Held {
+			continue
+		}
+		if held+k.Bytes > maxHeld {
+			k.files = slices.Clone(k.files) // a reader may be visiting them
+			for i := range k.files {
+				k.files[i].Known, k.files[i].Committed = false, nil
+			}
+			k.Bytes, k.blocks, shrunk = size(k.files), nil, true
+		}
+		if held+k.Bytes <= maxHeld {
+			held += k.Bytes
+			continue
+		}
+		s.dropped += k.Bytes
+		delete(s.rests, k.ID)
+		for i := range k.files {
+			f := &k.files[i]
+			s.log.Error("lost changes dropped: the disk has no room for them", "path", f.Path, "inode", uint64(f.Attr.Ino), "bytes", f.bytes())
+		}
+	}
+	return shrunk
 }
 
 // Put is Keep for files that are still there: it keeps all of them on disk, or none. It returns the rests' numbers.

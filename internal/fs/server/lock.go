@@ -182,7 +182,7 @@ func (lk *lockManager) test(ctx context.Context, q *LockRequest) (LockReply, err
 }
 
 // awaitChange waits until the locks of an inode have changed, or ctx ends. The session that has the conflicting lock is
-// contested if it falls silent meanwhile.
+// contested if it falls silent meanwhile, and the wait ends once that session is away.
 func (lk *lockManager) awaitChange(ctx context.Context, changed <-chan struct{}, ino ids.Inode, held *meta.Lock) error {
 	look := time.NewTicker(RenewEvery)
 	defer look.Stop()
@@ -197,10 +197,14 @@ func (lk *lockManager) awaitChange(ctx context.Context, changed <-chan struct{},
 		case <-look.C:
 			lk.mu.Lock()
 			a := lk.sessions.detachedOf(held.Session)
-			free := lk.sessions.contest(held.Session) && a != nil && a.away && !lk.isReserved(ctx, held) // as after a fence
+			away := lk.sessions.contest(held.Session) && a != nil && a.away
+			var why error
+			if away && lk.isReserved(ctx, held) { // the client tells its user, and asks again
+				why = lk.sessions.awaitReservation(ctx, a)
+			}
 			lk.mu.Unlock()
-			if free {
-				return nil
+			if away {
+				return why
 			}
 			lk.domains.breakLock(ctx, ino, held)
 		}

@@ -1,0 +1,12 @@
+package node
+
+import (
+	"fmt"
+
+	"github.com/unum-os/unum/internal/fs/lostfound"
+)
+
+// lostNotice returns what the owner of lost changes is told.
+func lostNotice(r lostfound.Rest, host string) string {
+	return fmt.Sprintf("Your latest changes did not reach the cluster, and are kept on %s. Files: %d\nRun unum lost show %d there.", host, r.Files, r.ID)
+}
