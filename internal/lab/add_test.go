@@ -119,7 +119,7 @@ n4 client joins by token of n1 at 1
 	told("add and kill", strings.Repeat("n7 client joins by token of n1 at 1\n", 2))
 
 	// A wiped node, the first of all too, joins what the others still are. Who gives no token is passed over.
-	want(t, l, "n1", "echo x > /var/lib/unum/x && sync && echo ok", "ok")
+	want(t, l, "n1", "echo x > /var/lib/unum/x && sync -f /var/lib/unum && echo ok", "ok")
 	must(t, l.Wipe(ctx, "n1", "n1"))
 	if st, err := l.Status(ctx); err != nil || st.Nodes[0].Power != "off" {
 		t.Errorf("wiped: %+v, %v", st, err)

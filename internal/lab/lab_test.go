@@ -333,7 +333,7 @@ func TestNodesAreMachines(t *testing.T) {
 	want(t, l, "n1", `cd /sys/fs/cgroup && for d in . *; do test -e $d/cgroup.procs && mkdir $d/job && { sleep 1000 >/dev/null 2>&1 & echo $! > $d/job/cgroup.procs; }; done 2>/dev/null
 echo $(cat job/cgroup.procs */job/cgroup.procs 2>/dev/null | wc -l) | grep -qv '^0$' && echo made`, "made")
 	// What a node leaves in /run and on its disk is its own.
-	want(t, l, "n1", "echo x > /run/x; echo x > /var/lib/unum/x; sync; echo ok", "ok")
+	want(t, l, "n1", "echo x > /run/x; echo x > /var/lib/unum/x; sync -f /var/lib/unum; echo ok", "ok")
 	want(t, l, "n2", "ls /run /var/lib/unum", "/run:\nlock\nunum-lab-suspend\n\n/var/lib/unum:\nlost+found")
 	for _, a := range []string{"n1", "n2", "n3"} {
 		for _, b := range []string{"n1", "n2", "n3"} {
@@ -422,7 +422,7 @@ func TestPowerLoss(t *testing.T) {
 	l := upLab(t, "k", 2)
 	ctx := t.Context()
 	d := DefaultDataDir
-	want(t, l, "n2", "cd "+d+` && echo kept > synced && echo old > old && mkdir dir && sync &&
+	want(t, l, "n2", "cd "+d+` && echo kept > synced && echo old > old && mkdir dir && sync -f . &&
 echo lost > unsynced && mv old new && rmdir dir && echo more >> synced; ls | grep -v lost+found | tr '\n' ' '`, "new synced unsynced")
 	p, err := l.ExecStart("n2", ExecOptions{Argv: []string{"sleep", "1000"}})
 	if err != nil {
@@ -486,7 +486,7 @@ func keepLogs(dir string) int {
 				err = f.Sync()
 			}
 			if err == nil {
-				unix.Sync() // the name too
+				err = unix.Syncfs(int(f.Fd())) // the name too
 			}
 			for n := 1; err == nil; n++ {
 				if _, err = f.Write(make([]byte, recordSize)); err == nil {

@@ -45,7 +45,15 @@ func (c *clientParts) open() (err error) {
 	c.user = usermount.New(usermount.Config{Mount: c.cfg.Mount, Log: c.log("usermount"), Dir: dir, Logins: c.logins,
 		Tracker: c.tracker, Node: c.owner(), Open: c.openUserFiles})
 	c.lost, err = lostfound.Open(c.cfg.FS, dir.Join(datadir.DirLost), c.log("lostfound"))
-	return err
+	if err != nil {
+		return err
+	}
+	c.lost.Announce = func(r lostfound.Rest) {
+		if u := c.user.Owner(); u != nil {
+			c.tellUser(u.Account.UID, lostNotice(r, c.cfg.Hostname))
+		}
+	}
+	return nil
 }
 
 // parts lists what runs, in the order of starting.
@@ -188,5 +196,10 @@ func (c *clientParts) homes() []ids.Node {
 
 // delaySleep sends a client's changes to the cluster before the machine suspends.
 func (c *clientParts) delaySleep(ctx context.Context) error {
-	return logind.Run(ctx, logind.Config{Log: c.log("sleep"), BeforeSleep: c.beforeJob})
+	return logind.Run(ctx, logind.Config{Log: c.log("sleep"), BeforeSleep: c.beforeJob, Pause: func() func() {
+		if s := c.user.Stack(); s != nil {
+			return s.Mount.PauseSync()
+		}
+		return func() {}
+	}})
 }

@@ -277,7 +277,7 @@ func (j *jobParts) yieldToOwner(ctx context.Context) error {
 // inhibitSleep keeps the machine awake under the jobs of other nodes, and flushes its changes before it suspends. It leaves
 // dirty mapped pages alone: a thread that waits in the mount for an absent cluster would make the suspend fail.
 func (j *jobParts) inhibitSleep(ctx context.Context) error {
-	return logind.Run(ctx, logind.Config{Log: j.log("sleep"),
+	return logind.Run(ctx, logind.Config{Log: j.log("sleep"), Pause: j.mount.fuse.PauseSync,
 		Busy: func() string {
 			if j.manager.HasBorrowingJobs() {
 				return "Jobs of the cluster are running"

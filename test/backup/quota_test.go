@@ -14,7 +14,7 @@ func TestDisturbedVolumeRestore(t *testing.T) {
 	c := harness.UserLab{Cluster: harness.Up(t, 1)}
 	const restored = "unum volume restore v s; diff -r v/.snapshot/s v; test $(ls v/.snapshot | grep -c ^unum) = 0"
 	c.MustAs("n1", `unum volume create v; unum volume set v --quota 8MiB; head -c 6M /dev/urandom > v/old; echo > v/log; unum volume snapshot v s
-		rm v/old; sync; until head -c 6M /dev/urandom > v/new; do sleep 0.1; done; sync`)
+		rm v/old; sync /unum; until head -c 6M /dev/urandom > v/new; do sleep 0.1; done; sync /unum`)
 	c.MustAs("n1", "exec 3<v/new; unum volume restore v s 2>/run/said && exit 1; test $? = 125")
 	c.ContainsAs("n1", "cat /run/said", "it is half done")
 	c.ContainsAs("n1", "cat /run/said", "keep removed files open")

@@ -40,7 +40,7 @@ func TestBackupWithLostVolume(t *testing.T) {
 	create := func(prefix, dir, node string) (name string) {
 		for i := range 8 {
 			name = fmt.Sprint(prefix, i)
-			if c.MustAs("n1", "unum volume create "+name+" --at /unum/"+dir+name+"; echo "+prefix+" > "+dir+name+"/f; sync"); outsider(name) != node {
+			if c.MustAs("n1", "unum volume create "+name+" --at /unum/"+dir+name+"; echo "+prefix+" > "+dir+name+"/f; sync /unum"); outsider(name) != node {
 				return name
 			}
 		}

@@ -191,7 +191,7 @@ func TestFaultsUnderLoad(t *testing.T) {
 
 // flip is the shell's words for the change of one bit of a file at an offset.
 func flip(file string, at int) string {
-	return fmt.Sprintf(`b=$(od -An -tu1 -j%d -N1 %s | tr -d ' '); printf "\\$(printf %%o $((b ^ 1)))" | dd of=%s bs=1 seek=%d conv=notrunc status=none && sync`, at, file, file, at)
+	return fmt.Sprintf(`b=$(od -An -tu1 -j%d -N1 %s | tr -d ' '); printf "\\$(printf %%o $((b ^ 1)))" | dd of=%s bs=1 seek=%d conv=notrunc,fsync status=none`, at, file, file, at)
 }
 
 // Five nodes under load: any two die at once and return; then all lose power at

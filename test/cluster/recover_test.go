@@ -31,7 +31,7 @@ func TestMajorityLost(t *testing.T) {
 		}
 	}
 	c.Must("n1", scratch+`cd /unum && head -c 3M /dev/urandom > f && UNUM volume snapshot root s && echo more >> f &&
-		UNUM volume create scratch && UNUM volume set scratch --copies 1 && sync && sha256sum f .snapshot/s/f > $T/sums`)
+		UNUM volume create scratch && UNUM volume set scratch --copies 1 && sync /unum && sha256sum f .snapshot/s/f > $T/sums`)
 	// Each of these files has one block, on one of the three nodes.
 	harness.Until(t, "n1 keeps only some blocks of the volume with one copy", time.Minute, func() bool {
 		out, _ := c.Sh("n1", "UNUM record get settings/placement")
@@ -88,7 +88,7 @@ func TestThreeOfFiveLost(t *testing.T) {
 	c := harness.Up(t, 5)
 	harness.Until(t, "blocks are spread over the nodes", time.Minute, func() bool { _, code := c.Sh("n1", "UNUM record get settings/placement"); return code == 0 })
 	c.Must("n1", `cd /unum && UNUM volume create v && mkdir load && for i in $(seq 30); do for d in . v; do head -c 200K /dev/urandom > $d/f$i && sync $d/f$i; done; done &&
-		sha256sum /unum/f* /unum/v/f* > sums && echo open > held && sync && UNUM fsck`)
+		sha256sum /unum/f* /unum/v/f* > sums && echo open > held && sync /unum && UNUM fsck`)
 	c.Must("n5", `cd /; setsid sh -c 'exec 3>>/unum/held; touch /run/held; until [ -e /run/write ]; do sleep 0.1; done; /bin/echo late >&3; echo $? > /run/code' >/dev/null 2>&1 </dev/null &
 		`+harness.UntilThere("/run/held"))
 	var ledgers []*harness.Ledger

@@ -49,7 +49,7 @@ func TestDataPolicy(t *testing.T) {
 		c.FailsWith(w.node, w.script, w.refusal)
 	}
 	c.FailsWith("n1", "UNUM volume send v >/dev/null", "destination is unknown")
-	const search = "sync; grep -rlsa " + marker + " /var/lib/unum | wc -l"
+	const search = "sync -f /var/lib/unum; grep -rlsa " + marker + " /var/lib/unum | wc -l"
 	c.Prints("n2", search, "0")
 
 	for _, w := range ways {

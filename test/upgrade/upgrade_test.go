@@ -60,7 +60,7 @@ func checkCheckpoint(c *harness.Cluster, bin string) {
 
 // fillFiles creates files of several kinds, a volume and a snapshot.
 const fillFiles = `cd /unum && mkdir d && UNUM volume create vol && cd d && for i in $(seq 50); do echo file $i > f$i; done && ln f1 hard && ln -s f2 soft &&
-	setfacl -m u:12:r f3 && head -c 5000000 /dev/urandom > big && cp -a . ../vol/d && sync && UNUM volume snapshot vol s && rm ../vol/d/big && sync`
+	setfacl -m u:12:r f3 && head -c 5000000 /dev/urandom > big && cp -a . ../vol/d && sync /unum && UNUM volume snapshot vol s && rm ../vol/d/big && sync /unum`
 
 // describeFiles describes what fillFiles has created, as a node sees it.
 func describeFiles(c *harness.Cluster, node string) string {

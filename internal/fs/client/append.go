@@ -18,9 +18,10 @@ import (
 const (
 	// splitFrom is from which size an append may have further parts. Reading the count would slow smaller ones.
 	splitFrom = 64 << 10
-	// nextPartLimit is how long a recall waits for an append's next part. The leader bears 5 s without progress.
+	// nextPartLimit is how long a recall waits for an append's next part. On a client node, whose delays the leader does not
+	// bear for long, it waits no longer for all parts.
 	nextPartLimit = 3 * time.Second
-	// appendLimit is how long it waits for all parts. The leader bears a minute with progress.
+	// appendLimit is how long a recall waits for all parts on a server node. The leader bears a minute with progress.
 	appendLimit = 30 * time.Second
 	// appendPollFirst is the pause before the count is read again.
 	appendPollFirst = 100 * time.Microsecond
@@ -46,9 +47,9 @@ func (in *inode) beginAppend(ctx context.Context, req vfs.Request, n int) error 
 		return nil
 	}
 	in.mu.Unlock()
-	finished, known := procinfo.WriteCalls(int(req.Pid))
+	finished, writes := procinfo.WriteCall(int(req.Pid))
 	in.mu.Lock()
-	if call != nil && call.thread == req.Pid && call.finished == finished {
+	if call != nil && writes && call.thread == req.Pid && call.finished == finished {
 		call.lastPart = clock.Now()
 		return nil
 	}
@@ -58,7 +59,7 @@ func (in *inode) beginAppend(ctx context.Context, req vfs.Request, n int) error 
 			return err
 		}
 	}
-	if known && n >= splitFrom {
+	if writes && n >= splitFrom {
 		in.kernel.appending = &appendCall{thread: req.Pid, finished: finished, lastPart: clock.Now()}
 	}
 	return nil
@@ -66,7 +67,7 @@ func (in *inode) beginAppend(ctx context.Context, req vfs.Request, n int) error 
 
 // awaitAppend delays the revocation of a write lease until the append in progress is whole. The caller holds in.mu, which is
 // released meanwhile, and closes the gate before it releases in.mu again.
-func (in *inode) awaitAppend(ctx context.Context) error {
+func (lh *leaseHolder) awaitAppend(ctx context.Context, in *inode) error {
 	call := in.kernel.appending
 	if call == nil {
 		return nil
@@ -78,13 +79,18 @@ func (in *inode) awaitAppend(ctx context.Context) error {
 		call.waiters--
 		in.changed()
 	}()
+	limit := appendLimit
+	if lh.cfg.User != nil {
+		limit = nextPartLimit
+	}
 	for pauses := backoff.New(appendPollFirst, appendPollMost); in.kernel.appending == call && in.hold.Mode() == server.Write; {
-		if now := clock.Now(); now.Sub(call.lastPart) > nextPartLimit || now.Sub(call.recalled) > appendLimit {
+		left := min(call.lastPart.Add(nextPartLimit), call.recalled.Add(limit)).Sub(clock.Now())
+		if left <= 0 {
 			return nil
 		}
 		in.mu.Unlock()
-		finished, known := procinfo.WriteCalls(int(call.thread))
-		over := !known || finished != call.finished
+		lh.sess.Step() // or the leader would take this node for stuck
+		over := call.isOver(left)
 		waited := over || pauses.Wait(ctx)
 		in.mu.Lock()
 		if over {
@@ -95,4 +101,20 @@ func (in *inode) awaitAppend(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// isOver reports whether the call has returned. A process that hangs in execve keeps /proc from answering within the limit,
+// and has no call left either.
+func (call *appendCall) isOver(limit time.Duration) bool {
+	over := make(chan bool, 1)
+	go func() {
+		finished, writes := procinfo.WriteCall(int(call.thread))
+		over <- !writes || finished != call.finished
+	}()
+	select {
+	case is := <-over:
+		return is
+	case <-time.After(limit):
+		return true
+	}
 }

@@ -33,7 +33,7 @@ func (lh *leaseHolder) revoke(ctx context.Context, req vfs.Request, in *inode) (
 		in.revoked = clock.Now()
 	}
 	defer func() { in.revocations-- }()
-	if err := in.awaitAppend(ctx); err != nil {
+	if err := lh.awaitAppend(ctx, in); err != nil {
 		return server.Held{}, err
 	}
 	for in.hold.Revoking() {

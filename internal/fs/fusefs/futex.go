@@ -25,8 +25,10 @@ const (
 	wakeFirst = 5 * time.Millisecond
 	// wakeMost is the limit up to which that pause doubles while waiters are found. Those on two nodes keep waking each other.
 	wakeMost = 100 * time.Millisecond
-	// wakeRest is how many times as long as a search the pause after it is at least.
+	// wakeRest is how many times as long as a search the pause after it is at least, up to a second.
 	wakeRest = 20
+	// searchLimit is how long the search waits for one process. /proc does not answer for one that hangs in execve or a page fault.
+	searchLimit = 100 * time.Millisecond
 	// anyFile stands for all files of the mount.
 	anyFile = 0
 )
@@ -36,6 +38,8 @@ type futexWaker struct {
 	mu      sync.Mutex
 	files   map[uint64]bool // by the inode numbers that programs see
 	running bool
+
+	searching sync.Map // its keys are the processes that are being searched
 }
 
 // WakeFutexes soon makes the threads that wait for a futex in a shared mapping of the file read it again. It does not block.
@@ -68,44 +72,63 @@ func (m *Mount) wakeScheduled() {
 			return
 		}
 		maps.Copy(again, fresh)
-		began := time.Now()
-		waiters := m.futexWaiters(again)
-		rest := wakeRest * time.Since(began)
-		for _, thread := range waiters {
-			if err := ptrace.Trace(thread, func(*ptrace.Tracee) error { return nil }); err != nil {
-				m.log.Debug("cannot wake a thread that waits for a futex", "thread", thread, "err", err)
-			}
-		}
-		if pause = backoff.After(pause, wakeFirst, wakeMost); len(waiters) == 0 {
+		woken, searched := m.wakeWaiters(again)
+		if pause = backoff.After(pause, wakeFirst, wakeMost); woken == 0 {
 			pause = wakeFirst
 		}
-		pause, again = max(pause, rest), map[uint64]bool{}
+		pause, again = max(pause, min(wakeRest*searched, time.Second)), map[uint64]bool{}
 		maps.Copy(again, fresh)
 	}
 }
 
-// futexWaiters returns the threads that sleep on a futex in a shared mapping of one of the files.
-func (m *Mount) futexWaiters(files map[uint64]bool) (threads []int) {
+// wakeWaiters interrupts the threads that sleep on a futex in a shared mapping of one of the files, which must not change.
+func (m *Mount) wakeWaiters(files map[uint64]bool) (woken int, took time.Duration) {
+	began := time.Now()
 	pids, _ := procinfo.Pids() // without /proc, nobody can be woken
 	for _, pid := range pids {
-		mappings := sync.OnceValue(func() []*procfs.ProcMap {
-			p, err := procfs.NewProc(pid)
-			if err != nil {
-				return nil
-			}
-			all, _ := p.ProcMaps() // the process may have ended
-			return all
-		})
-		for _, thread := range procinfo.Threads(pid) {
-			address, waits := procinfo.FutexAddress(thread)
-			// A frozen thread could not stop for the tracer, and reads the futex again when it is thawed.
-			if waits && procinfo.StatusOf(thread).State() == 'S' && slices.ContainsFunc(mappings(), func(p *procfs.ProcMap) bool {
-				return uint64(p.StartAddr) <= address && address < uint64(p.EndAddr) && p.Perms.Shared &&
-					p.Dev == unix.Mkdev(0, m.minor) && (files[p.Inode] || files[anyFile])
-			}) {
-				threads = append(threads, thread)
-			}
+		if _, hangs := m.futexes.searching.LoadOrStore(pid, nil); hangs {
+			continue
+		}
+		done := make(chan int, 1)
+		go func() {
+			defer m.futexes.searching.Delete(pid)
+			done <- m.wakeWaitersIn(pid, files)
+		}()
+		select {
+		case n := <-done:
+			woken += n
+		case <-time.After(searchLimit):
 		}
 	}
-	return threads
+	return woken, time.Since(began)
+}
+
+// wakeWaitersIn is wakeWaiters for one process.
+func (m *Mount) wakeWaitersIn(pid int, files map[uint64]bool) (woken int) {
+	mappings := sync.OnceValue(func() []*procfs.ProcMap {
+		p, err := procfs.NewProc(pid)
+		if err != nil {
+			return nil
+		}
+		all, _ := p.ProcMaps() // the process may have ended
+		return all
+	})
+	for _, thread := range procinfo.Threads(pid) {
+		address, waits := procinfo.FutexAddress(thread)
+		// A frozen thread could not stop for the tracer, and reads the futex again when it is thawed.
+		if !waits || procinfo.StatusOf(thread).State() != 'S' || !slices.ContainsFunc(mappings(), func(p *procfs.ProcMap) bool {
+			return uint64(p.StartAddr) <= address && address < uint64(p.EndAddr) && p.Perms.Shared &&
+				p.Dev == unix.Mkdev(0, m.minor) && (files[p.Inode] || files[anyFile])
+		}) {
+			continue
+		}
+		if _, waits := procinfo.FutexAddress(thread); !waits { // some other calls would fail with EINTR
+			continue
+		}
+		if err := ptrace.Trace(thread, func(*ptrace.Tracee) error { return nil }); err != nil {
+			m.log.Debug("cannot wake a thread that waits for a futex", "thread", thread, "err", err)
+		}
+		woken++
+	}
+	return woken
 }

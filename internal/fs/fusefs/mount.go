@@ -53,6 +53,9 @@ type Mount struct {
 	futexes futexWaker
 	used    notify.Signal
 
+	hearsSync  atomic.Bool // the loop device exists
+	syncPauses chan syncPause
+
 	absence   absenceTrial
 	explained atomic.Int64 // clock.Instant at which an EIO was logged last
 	requests  requestTable
@@ -93,6 +96,7 @@ func New(cfg Config) *Mount {
 		padding:  paddingGuard{files: map[ids.Inode]*paddedFile{}},
 		absence:  absenceTrial{done: make(chan struct{})},
 	}
+	m.syncPauses = make(chan syncPause)
 	m.replays.init()
 	m.writeBacks = writeBackTable{running: map[*writeBack]struct{}{}, markers: map[uint64]chan struct{}{}, saved: map[ids.Inode]chan struct{}{},
 		lastMarker: uint64(clock.Now())} // beyond the markers of earlier processes

@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"strconv"
+	"sync"
 	"syscall"
 	"time"
 
@@ -29,6 +30,8 @@ const (
 	redirtyLimit = 10 * time.Second
 	// queuedPagesLimit is how long sync waits for the Tree to accept the pages of mappings.
 	queuedPagesLimit = 20 * time.Second
+	// syncPauseLimit ends a pause after which this process has neither been frozen nor ended.
+	syncPauseLimit = time.Minute
 	// helperAgain is the pause before a helper is replaced.
 	helperAgain = 100 * time.Millisecond
 	// helperAgainMost is the limit up to which that pause doubles while helpers fail at once.
@@ -42,6 +45,7 @@ func (m *Mount) hearSync() {
 		first := tried
 		for pauses := backoff.New(helperAgain, helperAgainMost); m.ctx.Err() == nil; pauses.Wait(m.ctx) {
 			d, err := startSyncDevice(m.syncAll)
+			m.hearsSync.Store(err == nil)
 			if first != nil {
 				if err != nil {
 					m.log.Warn("sync without a file name does not flush the mount", "dir", m.cfg.Dir, "err", err)
@@ -55,12 +59,46 @@ func (m *Mount) hearSync() {
 			pauses.Reset()
 			select {
 			case <-d.served:
+			case paused := <-m.syncPauses:
+				d.close()
+				m.hearsSync.Store(false)
+				close(paused.begun)
+				paused.await(m.ctx)
+				continue
 			case <-m.ctx.Done():
 			}
 			d.close()
 		}
 	})
 	<-tried
+}
+
+// syncPause is a time without the device.
+type syncPause struct{ begun, over chan struct{} }
+
+func (p syncPause) await(ctx context.Context) {
+	select {
+	case <-p.over:
+	case <-time.After(syncPauseLimit):
+	case <-ctx.Done():
+	}
+}
+
+// PauseSync removes the loop device until resume is called, or for a minute. It precedes a freeze or the end of this process, which
+// could then not answer the page's write. It waits for at most a second.
+func (m *Mount) PauseSync() (resume func()) {
+	p, late := syncPause{make(chan struct{}), make(chan struct{})}, time.After(time.Second)
+	if m.hearsSync.Load() {
+		select {
+		case m.syncPauses <- p:
+			select {
+			case <-p.begun:
+			case <-late:
+			}
+		case <-late:
+		}
+	}
+	return sync.OnceFunc(func() { close(p.over) })
 }
 
 // syncAll does the work of sync(2), which has only queued the dirty pages of mappings.

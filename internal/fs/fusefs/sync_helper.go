@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
+	"slices"
+	"strings"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -51,15 +53,22 @@ func keepPageDirty(server int) error {
 // awaitRequest waits for the next byte from the serving process. If that cannot answer any more, it aborts the private
 // connection, because every sync on the machine would wait.
 func awaitRequest(server int) (asked bool) {
-	for {
+	for halted := false; ; {
 		n, _ := unix.Poll([]unix.PollFd{{Fd: 0, Events: unix.POLLIN}}, int(guardLook.Milliseconds()))
-		if state := procinfo.StatusOf(server).State(); state == 'T' || state == 'Z' || state == 0 || os.Getppid() != server {
-			_, _ = unix.Write(guardAbort, []byte("1")) // the connection may be over already
-			return false
-		}
 		if n > 0 {
 			n, _ = unix.Read(0, make([]byte, 1))
 			return n > 0
 		}
+		was := halted // a tracer stops a process for moments
+		if halted = os.Getppid() != server || isHalted(server); halted && was {
+			_, _ = unix.Write(guardAbort, []byte("1")) // the connection may be over already
+			return false
+		}
 	}
+}
+
+// isHalted reports whether a process is stopped or killed. A thread that waits in the kernel shows neither.
+func isHalted(pid int) bool {
+	halted := func(thread int) bool { return strings.IndexByte("TtZ", procinfo.StatusOf(thread).State()) >= 0 }
+	return halted(pid) || procinfo.StatusOf(pid).State() == 'D' && (dying(uint32(pid)) || slices.ContainsFunc(procinfo.Threads(pid), halted))
 }

@@ -51,7 +51,7 @@ func (s *Server) running(ctx context.Context, from ids.Node, q *RunningRequest) 
 		node, question := ss.node, RunningRequest{l.callerFor(id), q.Ino}
 		wg.Go(func() {
 			var r RunningReply
-			if _, err := s.cfg.Peers.Call(ctx, node, MethodRuns, question, nil, &r); err == nil && r.Running {
+			if _, err := s.cfg.Peers.Call(ctx, node, MethodRuns, question, nil, &r); err == nil && r.Running && l.mayRun(ctx, ss, q.Ino) {
 				running.Store(true)
 				cancel()
 			}
@@ -62,9 +62,18 @@ func (s *Server) running(ctx context.Context, from ids.Node, q *RunningRequest) 
 	return RunningReply{running.Load()}, nil
 }
 
+// mayRun keeps the user of a client node from blocking the writers of a file that the user may only read.
+func (l *leadership) mayRun(ctx context.Context, ss *session, ino ids.Inode) bool {
+	if ss.client == nil {
+		return true
+	}
+	r, err := l.asClient(ss)
+	return err == nil && r.check(ctx, ino, meta.MayExec) == nil
+}
+
 // running answers a client node's user only about a file that the user may write.
 func (r *request) running(ctx context.Context, q *RunningRequest) (RunningReply, error) {
-	if err := r.view(ctx, func(v *userView) error { _, err := v.access(q.Ino, meta.MayWrite); return err }); err != nil {
+	if err := r.check(ctx, q.Ino, meta.MayWrite); err != nil {
 		return RunningReply{}, err
 	}
 	return r.s.running(ctx, r.who.Node, q)

@@ -12,6 +12,7 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"sync"
 	"time"
 
 	"github.com/godbus/dbus/v5"
@@ -45,6 +46,8 @@ type Config struct {
 	// BeforeSleep saves what must not stay on a sleeping machine. The machine sleeps when ctx ends, even if it has
 	// not returned.
 	BeforeSleep func(ctx context.Context) error
+	// Pause runs beside BeforeSleep, and stops what cannot be frozen. resume is called when the machine is awake again. It may be nil.
+	Pause func() (resume func())
 }
 
 // Run holds the locks until ctx ends.
@@ -87,8 +90,12 @@ func serve(ctx context.Context, cfg *Config) error {
 		defer t.Stop()
 		tick = t.C
 	}
+	resume := func() {}
+	defer func() { resume() }()
 	for sleeping := false; ; {
 		if !sleeping {
+			resume()
+			resume = func() {}
 			if err := l.take(ctx, cfg); err != nil {
 				return errs.Wrap(err, "inhibit sleep", "")
 			}
@@ -109,7 +116,12 @@ func serve(ctx context.Context, cfg *Config) error {
 				return errs.Wrap(err, "watch for sleep", "")
 			}
 			if sleeping && l.delay != nil {
+				var pausing sync.WaitGroup
+				if cfg.Pause != nil {
+					pausing.Go(func() { resume = cfg.Pause() })
+				}
 				prepare(ctx, cfg)
+				pausing.Wait()
 				release(&l.delay)
 			}
 		}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"os"
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -24,13 +25,27 @@ func Runtime(thread int) (d time.Duration, known bool) {
 	return d, err == nil && d > 0
 }
 
-// WriteCalls returns how many calls of the write family a thread has finished.
-func WriteCalls(thread int) (n uint64, known bool) {
+// blockedCall returns the system call in which a thread sleeps, and its first two arguments. The number is -1 outside a call.
+// Like all files that need the right to trace, this one waits for an execve of the thread's process.
+func blockedCall(thread int) (number int, args [2]uint64, sleeps bool) {
+	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/syscall", thread))
+	_, err := fmt.Sscan(string(b), &number, &args[0], &args[1])
+	return number, args, err == nil
+}
+
+// WriteCall returns how many calls of the write family a thread has finished, which identifies the one that it is making.
+// writes is false if the thread has ended, or sleeps in another call.
+func WriteCall(thread int) (finished uint64, writes bool) {
+	if number, _, sleeps := blockedCall(thread); sleeps && !slices.Contains(writeCalls, number) {
+		return 0, false
+	}
 	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/io", thread))
 	_, line, _ := bytes.Cut(b, []byte("syscw:"))
-	_, err := fmt.Sscan(string(line), &n)
-	return n, err == nil
+	_, err := fmt.Sscan(string(line), &finished)
+	return finished, err == nil
 }
+
+var writeCalls = []int{unix.SYS_WRITE, unix.SYS_WRITEV, unix.SYS_PWRITE64, unix.SYS_PWRITEV, unix.SYS_PWRITEV2}
 
 // WaitsToTruncate reports whether a thread sleeps on a page that it may be about to cut off. If the kernel does not show
 // the thread's stack, any sleep on a page counts.
@@ -44,12 +59,9 @@ func WaitsToTruncate(thread int) bool {
 
 // FutexAddress returns the address of the futex for which a thread waits, unless that is private to its process.
 func FutexAddress(thread int) (address uint64, waits bool) {
-	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/syscall", thread))
-	var call int
-	var op uint64
-	_, err := fmt.Sscan(string(b), &call, &address, &op)
+	number, args, sleeps := blockedCall(thread)
 	// An interrupted wait with a timeout continues as restart_syscall, with the same arguments.
-	return address, err == nil && (call == unix.SYS_FUTEX || call == unix.SYS_RESTART_SYSCALL) && op&futexPrivate == 0
+	return args[0], sleeps && (number == unix.SYS_FUTEX || number == unix.SYS_RESTART_SYSCALL) && args[1]&futexPrivate == 0
 }
 
 // futexPrivate is FUTEX_PRIVATE_FLAG.
