@@ -15,8 +15,6 @@ import (
 )
 
 const (
-	// openExec is in the flags of a file that execve has opened (__FMODE_EXEC). It stays open while the program runs.
-	openExec = 0x20
 	// exitLag is how long the kernel may take to release the file of a program that has ended.
 	exitLag = 200 * time.Millisecond
 	// exitPoll is how often that is checked.
@@ -68,7 +66,7 @@ func (ht *handleTable) onRuns(ctx context.Context, _ ids.Node, req []byte) (any,
 		return nil, err
 	}
 	for end := clock.Now().Add(exitLag); ; {
-		runs := q.Ino != 0 && slices.ContainsFunc(ht.appendFiles(nil, q.Ino), func(h Handle) bool { return h.Flags&openExec != 0 })
+		runs := q.Ino != 0 && slices.ContainsFunc(ht.appendFiles(nil, q.Ino), func(h Handle) bool { return h.Flags&vfs.OpenExec != 0 })
 		if !runs || !clock.Now().Before(end) || !clock.Sleep(ctx, exitPoll) {
 			return server.RunningReply{Running: runs}, nil
 		}

@@ -32,7 +32,7 @@ func TestRunningProgramIsBusy(t *testing.T) {
 		_, err := b.Open(w.ctx, who, ino, syscall.O_RDONLY, false) // a reader hinders nobody
 		w.ok(err)
 		before := asked.Load() + acquired.Load()
-		run, err := b.Open(w.ctx, who, ino, syscall.O_RDONLY|openExec, false)
+		run, err := b.Open(w.ctx, who, ino, syscall.O_RDONLY|vfs.OpenExec, false)
 		if w.ok(err); asked.Load()+acquired.Load() != before {
 			t.Error("starting a cached program has asked the leader")
 		}

@@ -23,9 +23,6 @@ const (
 	spareFor = 10 * time.Second
 )
 
-// forExec is among the flags of an open by execve(2).
-const forExec = 0x20
-
 // file is a handle of a view. Those who only read share one.
 type file struct {
 	ino    ids.Inode
@@ -43,15 +40,15 @@ type file struct {
 
 // newFile notes a handle, which has one user. The caller holds v.mu.
 func (v *view) newFile(fh uint64, ino ids.Inode, flags uint32, a *answer) *file {
-	f := &file{ino: ino, flags: flags, users: 1, runs: flags&forExec != 0, at: a.At, mtime: a.Attr.Mtime}
+	f := &file{ino: ino, flags: flags, users: 1, runs: flags&vfs.OpenExec != 0, at: a.At, mtime: a.Attr.Mtime}
 	f.slot, v.files[fh] = v.memory.Take(slotFile, fh, uint64(ino), uint64(flags), uint64(f.mtime)), f
 	return f
 }
 
 // setRuns notes whether a file may be executed.
 func (f *file) setRuns(is bool) {
-	if f.runs, f.flags = is, f.flags&^forExec; is {
-		f.flags |= forExec
+	if f.runs, f.flags = is, f.flags&^vfs.OpenExec; is {
+		f.flags |= vfs.OpenExec
 	}
 	f.slot[3].Store(uint64(f.flags))
 }
@@ -76,7 +73,7 @@ func (v *view) Open(ctx context.Context, req vfs.Request, ino ids.Inode, flags u
 		v.closeSpare(0)
 		fh, a, err = v.open(ctx, ino, flags, killPriv)
 	}
-	if err == nil && flags&forExec != 0 {
+	if err == nil && flags&vfs.OpenExec != 0 {
 		if err = v.checkPrivileges(ctx, req, ino, &a.Attr); err != nil {
 			v.drop(fh)
 		}
@@ -123,7 +120,7 @@ func (v *view) share(ino ids.Inode, flags uint32, reads bool) uint64 {
 	if f.users++; f.users == 1 {
 		v.spare--
 	}
-	f.setRuns(f.runs || flags&forExec != 0)
+	f.setRuns(f.runs || flags&vfs.OpenExec != 0)
 	return k.kept
 }
 

@@ -117,7 +117,7 @@ func inheritView(disks *Tree, memory *fusefs.Memory) (v *view, o outdated, err e
 	for s := range memory.Slots() {
 		switch w := func(i int) uint64 { return s[i].Load() }; w(0) {
 		case slotFile:
-			f := &file{ino: ids.Inode(w(2)), flags: uint32(w(3)), users: 1, runs: w(3)&forExec != 0, mtime: int64(w(4)), slot: s}
+			f := &file{ino: ids.Inode(w(2)), flags: uint32(w(3)), users: 1, runs: w(3)&vfs.OpenExec != 0, mtime: int64(w(4)), slot: s}
 			if f.flags&(unix.O_ACCMODE|unix.O_TRUNC) == unix.O_RDONLY {
 				f.users = unknown
 			}

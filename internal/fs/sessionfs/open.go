@@ -32,12 +32,13 @@ func writes(flags uint32) bool { return flags&syscall.O_ACCMODE != syscall.O_RDO
 
 func truncates(flags uint32) bool { return flags&syscall.O_TRUNC != 0 }
 
-// below returns the flags for the tree below. A writer truncates only its draft.
+// below returns the flags for the tree below. A writer truncates only its draft, and a running program keeps its version,
+// so other nodes may write its file.
 func below(flags uint32) uint32 {
 	if writes(flags) {
 		return flags &^ syscall.O_TRUNC
 	}
-	return flags
+	return flags &^ vfs.OpenExec
 }
 
 // redirect holds a view for an open that the kernel is about to repeat.

@@ -11,9 +11,6 @@ import (
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
-// openExec is the flag with which the kernel opens a program (FMODE_EXEC).
-const openExec = 0x20
-
 var (
 	errDenied       = errs.Unauthorized.Err() // EACCES
 	errNotPermitted = errs.Permission.Err()   // EPERM
@@ -88,7 +85,7 @@ func (c *call) mayOpen(ino ids.Inode, flags uint32) {
 	if flags&syscall.O_TRUNC != 0 {
 		want |= meta.MayWrite
 	}
-	if flags&openExec != 0 {
+	if flags&vfs.OpenExec != 0 {
 		want = meta.MayExec
 	}
 	c.may(ino, want)

@@ -104,6 +104,9 @@ type StatFS struct {
 	NameLen             uint32
 }
 
+// OpenExec is in the flags of a file that execve has opened (__FMODE_EXEC). The file stays open while the program runs.
+const OpenExec = 0x20
+
 // Flags of SetXattr. The first two are those of setxattr(2).
 const (
 	XattrCreate  = 1
