@@ -266,9 +266,6 @@ func (w *worker) Access(<-chan struct{}, *fuse.AccessIn) fuse.Status { return fu
 // opened fills in the reply to an open and notes the handle.
 func (w *worker) opened(ino ids.Inode, out *fuse.OpenOut, o vfs.Opened, n note) {
 	out.Fh = o.Handle
-	if !n.listed {
-		w.m.replays.openHandles(ino).Add(1)
-	}
 	if o.Direct {
 		out.OpenFlags |= fuse.FOPEN_DIRECT_IO
 	} else if !n.listed && o.Backing == 0 {
@@ -325,7 +322,7 @@ func (w *worker) Open(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fus
 		w.reply.note(note{op: vfs.OpOther, ino: ino})
 		return w.found(err)
 	}
-	if in.Flags&forExec != 0 { // see Replayer.closeWriter
+	if in.Flags&vfs.OpenExec != 0 { // see Replayer.closeWriter
 		w.m.replays.executing(ino, 1)
 		w.awaitReplay(ino)
 	}
@@ -403,7 +400,6 @@ func (w *worker) Fsync(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 func (w *worker) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	const flockUnlock = 1 << 1
 	w.m.padding.release(inode(in.NodeId), in.Fh)
-	w.m.replays.openHandles(inode(in.NodeId)).Add(-1)
 	w.m.cfg.Tree.Release(inode(in.NodeId), in.Fh, in.LockOwner, in.ReleaseFlags&flockUnlock != 0)
 }
 

@@ -50,7 +50,7 @@ type Event struct {
 type Replayer struct {
 	m      *Mount
 	ctx    context.Context
-	inode  func(node ids.Inode) ids.Inode
+	files  Files
 	root   int
 	hidden held // a directory that nobody can watch
 	script script
@@ -68,10 +68,18 @@ type held struct {
 func (h held) path() string { return fmt.Sprint("/proc/self/fd/", h.fd) }
 func (h held) isDir() bool  { return h.mode&unix.S_IFMT == unix.S_IFDIR }
 
-// Replay calls f with a Replayer. inode returns the same number for all node IDs of a file.
-func (m *Mount) Replay(ctx context.Context, inode func(ids.Inode) ids.Inode, f func(*Replayer) error) (err error) {
+// Files is what a Replayer must know of the Tree's files.
+type Files struct {
+	// Inode returns the same number for all node IDs of a file.
+	Inode func(node ids.Inode) ids.Inode
+	// IsOpen reports whether the Tree has a handle of a file, even one that an earlier process has opened.
+	IsOpen func(node ids.Inode) bool
+}
+
+// Replay calls f with a Replayer.
+func (m *Mount) Replay(ctx context.Context, files Files, f func(*Replayer) error) (err error) {
 	defer m.asOwn()()
-	r := &Replayer{m: m, ctx: ctx, inode: inode, script: script{modes: map[ids.Inode]uint32{}}}
+	r := &Replayer{m: m, ctx: ctx, files: files, script: script{modes: map[ids.Inode]uint32{}}}
 	defer m.replays.enter(&r.script)()
 	if memory := m.memory(); memory != nil {
 		memory.head[headReplays].Add(1)
@@ -434,14 +442,14 @@ func (r *Replayer) onName(dirNode ids.Inode, name string, e *Event, kind change.
 		if err != nil {
 			return 0
 		}
-		if kind == change.Close && live.node != 0 && r.inode(live.node) != r.inode(e.Ino) && r.evict(dir, b, live) {
+		if kind == change.Close && live.node != 0 && r.files.Inode(live.node) != r.files.Inode(e.Ino) && r.evict(dir, b, live) {
 			live = held{}
 		}
 		if live.node != 0 {
 			if h, ok := r.walk(dir, name); ok && h.node == live.node { // otherwise something is mounted on it
 				live.fd = h.fd
 			}
-			if kind == change.Close && r.inode(live.node) != r.inode(e.Ino) || live.isDir() != e.IsDir { // another file has the name now
+			if kind == change.Close && r.files.Inode(live.node) != r.files.Inode(e.Ino) || live.isDir() != e.IsDir { // another file has the name now
 				kind = change.Attrib
 			}
 			r.touch(live, kind)

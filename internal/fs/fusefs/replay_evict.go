@@ -1,19 +1,15 @@
 package fusefs
 
 import (
-	"context"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/fs/vfs"
 	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
@@ -21,37 +17,15 @@ import (
 // and its events would become IN_ATTRIB. The Replayer then decides for itself which files are in use.
 
 const (
-	// handleBuckets is the number of counters in replays.handles.
-	handleBuckets = 1 << 16
 	// evictLimit bounds the wait for a cached name's timeout, on a kernel that cannot expire names either.
 	evictLimit = time.Second
 	// evictAgain is the pause between two tries during that wait.
 	evictAgain = 20 * time.Millisecond
 )
 
-// openHandles returns the counter of a file's handles, which other files may share.
-func (x *replays) openHandles(node ids.Inode) *atomic.Int32 {
-	return &x.handles[(uint64(node)*0x9e3779b97f4a7c15)>>32%handleBuckets]
-}
-
 // merelyCached reports whether the kernel has a file under a name only because it cannot prune. In doubt it says no.
 func (r *Replayer) merelyCached(name string, file held) bool {
-	if file.isDir() || r.m.replays.openHandles(file.node).Load() != 0 || !errs.Has(r.m.Prune(nil), errs.NotSupported) {
-		return false
-	}
-	if r.m.cfg.Keep.Inherited() && !r.createdSinceStart(file.node) { // an earlier daemon may have opened it
-		return false
-	}
-	return !r.isMounted(name)
-}
-
-// createdSinceStart reports whether a file is younger than this process's Mount.
-func (r *Replayer) createdSinceStart(node ids.Inode) bool {
-	ctx, cancel := context.WithTimeout(r.ctx, replayLimit)
-	defer cancel()
-	e, err := r.m.cfg.Tree.GetAttr(ctx, vfs.Request{InProcess: true}, node)
-	r.m.cfg.Tree.Replied(vfs.OpOther, node)
-	return err == nil && e.Attr.Btime > r.m.replays.started.UnixNano()
+	return !file.isDir() && errs.Has(r.m.Prune(nil), errs.NotSupported) && !r.files.IsOpen(file.node) && !r.isMounted(name)
 }
 
 // evict makes the kernel drop the name of a file that is merely cached, and reports whether it has.
@@ -61,7 +35,7 @@ func (r *Replayer) evict(dir held, b binding, file held) bool {
 	}
 	b.node = 0
 	defer r.script.play(b)()
-	for end := time.Now().Add(evictLimit); r.m.replays.openHandles(file.node).Load() == 0; time.Sleep(evictAgain) {
+	for end := time.Now().Add(evictLimit); !r.files.IsOpen(file.node); time.Sleep(evictAgain) {
 		fd, err := unix.Openat(dir.fd, b.name, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 		if err != nil {
 			return err == unix.ENOENT // the script's answer, unless a program has looked the name up meanwhile

@@ -30,8 +30,6 @@ const (
 	nameBuckets = 1 << 18
 	// detainFor bounds how long a program waits for an inode that a replay is using.
 	detainFor = time.Second
-	// forExec is in the flags of a file that execve has opened (__FMODE_EXEC).
-	forExec = 0x20
 )
 
 // Request codes that only a replay needs.
@@ -58,9 +56,6 @@ type replays struct {
 	last       atomic.Uint64 // numbers ghosts and names
 	// bound counts, by a hash of the name, the replies that may have given the kernel an entry for a real inode.
 	bound *[nameBuckets]atomic.Uint32
-	// handles counts, by a hash of the node ID, the handles of files that were opened since started.
-	handles *[handleBuckets]atomic.Int32
-	started time.Time
 
 	active  atomic.Int32
 	scripts sync.Map // thread to *script
@@ -81,7 +76,7 @@ type detention struct {
 
 func (x *replays) init() {
 	x.hiddenName, x.seed, x.lent, x.bound = ".unum-"+rand.Text(), maphash.MakeSeed(), map[ids.Inode]uint64{}, new([nameBuckets]atomic.Uint32)
-	x.execs, x.handles, x.started = map[ids.Inode]int{}, new([handleBuckets]atomic.Int32), time.Now()
+	x.execs = map[ids.Inode]int{}
 	x.last.Store(uint64(clock.Now())) // beyond the ghosts of earlier processes
 }
 
@@ -235,7 +230,7 @@ func (w *worker) handleReplay(in, out []byte) (n int, handled bool) {
 		}
 	case isGhost(ids.Inode(h.NodeId)):
 		st = fuse.Status(syscall.ESTALE)
-	case h.Opcode == opRelease && q != nil && q.Flags&forExec != 0:
+	case h.Opcode == opRelease && q != nil && q.Flags&vfs.OpenExec != 0:
 		x.executing(inode(h.NodeId), -1)
 		return 0, false
 	default:

@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -21,6 +23,14 @@ import (
 )
 
 func sameNode(node ids.Inode) ids.Inode { return node }
+
+func (t *memTree) files() Files {
+	return Files{Inode: sameNode, IsOpen: func(node ids.Inode) bool {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		return slices.Contains(slices.Collect(maps.Values(t.handles)), node)
+	}}
+}
 
 // replayRig is a mount with a watch on its root. Changes to its tree stand for those of another node.
 type replayRig struct {
@@ -92,7 +102,7 @@ func inRoot(kind change.Kind, name string, node ids.Inode) Event {
 // raise returns what the watch reports.
 func (r *replayRig) raise(e Event) string {
 	r.Helper()
-	r.ok(r.m.Replay(r.Context(), sameNode, func(p *Replayer) error { return p.Raise(e) }))
+	r.ok(r.m.Replay(r.Context(), r.tree.files(), func(p *Replayer) error { return p.Raise(e) }))
 	kinds := map[uint32]string{unix.IN_CREATE: "CREATE", unix.IN_DELETE: "DELETE", unix.IN_MOVED_FROM: "FROM", unix.IN_MOVED_TO: "TO",
 		unix.IN_MODIFY: "MODIFY", unix.IN_ATTRIB: "ATTRIB", unix.IN_CLOSE_WRITE: "CLOSE"}
 	var got []string
@@ -248,7 +258,7 @@ func TestReplayWithASlowTree(t *testing.T) {
 		}
 		return nil
 	})
-	if r.m.Replay(t.Context(), sameNode, func(p *Replayer) error { return p.Raise(inRoot(change.Remove, "f", node)) }) == nil {
+	if r.m.Replay(t.Context(), r.tree.files(), func(p *Replayer) error { return p.Raise(inRoot(change.Remove, "f", node)) }) == nil {
 		t.Error("a removal counts as raised although the Tree has failed")
 	}
 }
@@ -287,7 +297,7 @@ func TestMountOutlivesAKilledReplay(t *testing.T) {
 // replayWhileLocked is the server of that test. It prints a line when it is ready, and another when its replay waits.
 func replayWhileLocked(m *Mount, locked <-chan struct{}) error {
 	<-m.absence.done
-	return m.Replay(context.Background(), sameNode, func(r *Replayer) error {
+	return m.Replay(context.Background(), newMemTree().files(), func(r *Replayer) error {
 		fmt.Println(m.minor)
 		<-locked
 		go func(task string) {

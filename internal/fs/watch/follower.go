@@ -372,7 +372,11 @@ func (f *follower) raise(ctx context.Context, events []change.Event, apply bool)
 			}
 		}
 	}
-	return cfg.Mount.Replay(ctx, cfg.Inode, func(r *fusefs.Replayer) error {
+	isOpen := func(node ids.Inode) bool {
+		ino := cfg.Inode(node)
+		return ino == 0 || len(cfg.Files.Handles(ino)) > 0 // the client does not know the files that were made offline
+	}
+	return cfg.Mount.Replay(ctx, fusefs.Files{Inode: cfg.Inode, IsOpen: isOpen}, func(r *fusefs.Replayer) error {
 		for _, e := range events {
 			shown, at := f.translate(&e)
 			if !e.Local && (shown.Watched || e.Kind.ChangesNames() || shown.Dir != 0) {
