@@ -1,6 +1,7 @@
 package inspect
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -189,7 +190,12 @@ func (s *surveyor) use(p *process, link string, fd int) error {
 	case s.shares && !jobapi.IsOwn(path) && fd >= 0 && locks(p, fd):
 		return cannot("%s and locked, and that file is local to this machine", has(path))
 	default:
-		f.Place = Machine
+		if f.Place = Machine; f.compared() { // an image's file is in /unum, of which the kernel may have a size that is too large
+			if err := unix.Statx(unix.AT_FDCWD, via, 0, unix.STATX_BASIC_STATS, st); err != nil || device(st) != f.Device || st.Ino != f.Ino {
+				return cmp.Or(err, os.ErrNotExist)
+			}
+			f.Size, f.version = int64(st.Size), versionOf(st)
+		}
 		if f.Write {
 			s.LocalUse = has(path) + " for writing, and that file is local to this machine"
 		}
