@@ -88,6 +88,19 @@ func (f *fileParts) open(undo *cleanup, above fileHooks) (err error) {
 	return nil
 }
 
+// followMirrors keeps the kernel from using the names of volumes that have become mirrors, until ctx ends.
+func (f *fileParts) followMirrors(ctx context.Context) error {
+	for ctx.Err() == nil {
+		changed := f.catalog.Changed()
+		f.tree.ExpireMirrors(ctx)
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
+	return nil
+}
+
 // openAccounts builds the mapping between this machine's users and the cluster's.
 func (f *fileParts) openAccounts(above fileHooks) (err error) {
 	f.people, err = idmapfs.NewLedger(idmapfs.Config{Self: f.id, Etc: "/etc", Log: f.log("idmap"),

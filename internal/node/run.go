@@ -55,7 +55,7 @@ func (n *Node) parts() []part {
 		{"fileclient", f.tree.Run}, {"final flush", n.leaver.RunFlush}, {"compaction", s.tidier.Run}, {"fsck", f.checker.Run},
 		{"transactions", s.tx.Run}, {"discovery", n.findCluster}, {"reconciler", n.reconciler.Run}, {"refused peers", n.gate.RunSummaries},
 		{"jobs", j.registry.Outbox.Run}, {"load", j.runMeter}, {"idmap", f.people.Run}, {"sites", s.links.Run}, {"remote volumes", f.remote.Run},
-		{"control", n.runControl}, {"copies", m.sessions.Run}, {"mount", m.run}, {"sockets", m.sockets.Run}, {"watch", m.watch.Run}, {"views", m.views.Run},
+		{"control", n.runControl}, {"copies", m.sessions.Run}, {"mount", m.run}, {"sockets", m.sockets.Run}, {"watch", m.watch.Run}, {"mirrors' names", f.followMirrors}, {"views", m.views.Run},
 	}, partsAt(beforeJobs, n.features), []part{
 		{"manager", j.manager.Run}, {"restarter", j.restarter.Run}, {"outages", j.judge.Run}, {"drainer", j.drainer.Run}, {"balancer", j.balancer.Run},
 		{"lend", j.lending.Run}, {"borrowing jobs", j.yieldToOwner}, {"sleep", j.inhibitSleep}, {"runner", j.runner.Run}, {"queue", j.queue.Run}, {"relay", j.relay.Run},

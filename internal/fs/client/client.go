@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
@@ -165,6 +166,8 @@ type Client struct {
 
 	begin func(context.Context) // finishes restore when Run starts
 	peeks peekRate
+
+	namedAt atomic.Pointer[vfs.Binding] // the volume's mount entry, if the kernel may have cached it
 }
 
 var _ vfs.Tree = (*Client)(nil)

@@ -74,7 +74,7 @@ func (kc *kernelCache) correctSize(ctx context.Context, in *inode) {
 	r.correcting = false
 	in.changed()
 	if err != nil { // the kernel ignores new sizes while a local program changes the size itself
-kc.cfg.Log.Debug("the kernel may use a stale file size", "inode", uint64(in.ino), "err", err)
+		kc.cfg.Log.Debug("the kernel may use a stale file size", "inode", uint64(in.ino), "err", err)
 		return
 	}
 	in.kernel.sized = in.holds(kc.sess, server.Read) && in.attr.Size == has

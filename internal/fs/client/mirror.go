@@ -60,3 +60,18 @@ func (t *Tree) doWritable(ctx context.Context, ino ids.Inode, f func(c *Client) 
 	}
 	return t.do(ctx, ino, f)
 }
+
+// ExpireMirrors follows each change of the catalog. A name that the kernel has cached must not lead to the live files of a
+// volume that has become a mirror.
+func (t *Tree) ExpireMirrors(ctx context.Context) {
+	for v, client := range t.by.Range {
+		c := client.(*Client)
+		if c.namedAt.Load() == nil || !t.hidden(ctx, v.(ids.Volume).Root()) {
+			continue
+		}
+		at := c.namedAt.Swap(nil)
+		if outer := t.at(at.Dir); outer != nil {
+			outer.kernel.nameChanged(ctx, at.Dir, at.Name)
+		}
+	}
+}

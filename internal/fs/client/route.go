@@ -62,7 +62,8 @@ func (t *Tree) Lookup(ctx context.Context, req vfs.Request, parent ids.Inode, na
 		}
 		// The promise follows the crossing, which may wait for the other volume; a recall of parent waits for the promise.
 		root, err := t.cross(ctx, req, c, e)
-		if err == nil && root.Attr.Ino != e.Attr.Ino && !t.hidden(ctx, root.Attr.Ino) {
+		if inner := t.at(root.Attr.Ino); err == nil && inner != nil && inner != c && !t.hidden(ctx, root.Attr.Ino) {
+			inner.namedAt.Store(&vfs.Binding{Dir: parent, Name: name})
 			c.kernel.promiseNameOf(req, c.inodes.get(parent), name, e.Attr.Ino, &root)
 		}
 		return root, err
