@@ -94,7 +94,7 @@ func TestBackups(t *testing.T) {
 	if got := sh("n1", "UNUM volume restore /unum/v "+said[2]); got != "volume v is restored as it was in snapshot "+said[2]+"\n" {
 		t.Errorf("restore says %q", got)
 	}
-	sh("n1", "echo one > /unum/f && UNUM volume snapshot root one && rm /unum/f && mkdir /unum/g && UNUM volume create u && UNUM volume restore root one")
+	sh("n1", "echo one > /unum/f && UNUM volume snapshot root one --alone && rm /unum/f && mkdir /unum/g && UNUM volume create u && UNUM volume restore root one")
 	if got := sh("n2", "cat /unum/f && ls /unum"); got != "one\nf\nu\nv\nw\n" {
 		t.Errorf("the root, put back: %q", got)
 	}

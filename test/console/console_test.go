@@ -242,10 +242,10 @@ func consoleStorage(u *harness.ConsoleUser) {
 		see(u, "Took the snapshot "+name)
 	}
 	u.Must("n1", "UNUM volume snapshot projects before")
-	click(u, "Delete spare", "Delete")
+	click(u, "Delete spare of root", "Delete")
 	see(u, "The snapshot was deleted", "before")
-	if got := line(u, "ls /unum/.snapshot"); got != "monday" {
-		u.T.Errorf("snapshots of the root volume: %q", got)
+	if got := line(u, "echo $(ls /unum/.snapshot; ls /unum/projects/.snapshot)"); got != "monday before monday" {
+		u.T.Errorf("snapshots of the root volume, and of the one inside: %q", got)
 	}
 	inspect(u, "storage")
 }

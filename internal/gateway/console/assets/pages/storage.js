@@ -74,7 +74,7 @@ function snapshotTable(snapshots, session, refresh) {
   /** @param {Snapshot} s */
   const remove = (s) => ask({
     title: "Delete this snapshot?", verb: "Delete", danger: true,
-    content: h("p", {}, "The versions of files that only ", h("strong", {}, visible(s.name)), ` of volume ${s.volume} keeps will be lost. This cannot be undone.`),
+    content: h("p", {}, "The versions of files that only ", h("strong", {}, visible(s.name)), ` of volume ${s.volume} keeps will be lost. The snapshots that were taken with it, of the volumes inside, are deleted too. This cannot be undone.`),
     action: () => post(`snapshots/delete?volume=${encodeURIComponent(s.volume)}&name=${encodeURIComponent(s.name)}`).finally(refresh),
   });
   return table(snapshots, (s) => `${s.volume}/${s.name}`, [
@@ -83,7 +83,7 @@ function snapshotTable(snapshots, session, refresh) {
     ["Taken", (s) => time(s.taken), "wide"],
     ["Files", (s) => number(s.files), "number wide"],
     ["Size", (s) => bytes(s.bytes), "number"],
-    ["Actions", (s) => session.admin && iconButton("remove", `Delete ${visible(s.name)}`, () => remove(s)), "buttons"],
+    ["Actions", (s) => session.admin && iconButton("remove", `Delete ${visible(s.name)} of ${visible(s.volume)}`, () => remove(s)), "buttons"],
   ]);
 }
 
