@@ -404,6 +404,17 @@ func (t *Table) Openers(ino ids.Inode) []ids.Session {
 	return nil
 }
 
+// OpenedBy returns the inodes that s is remembered to have open, in order.
+func (t *Table) OpenedBy(s ids.Session) (inos []ids.Inode) {
+	if ss := t.sessions[s]; ss != nil {
+		for in := range ss.opens {
+			inos = append(inos, in.ino)
+		}
+	}
+	slices.Sort(inos)
+	return inos
+}
+
 // Holders returns the leases on ino in order of session.
 func (t *Table) Holders(ino ids.Inode) []Holder {
 	in := t.inodes[ino]

@@ -28,6 +28,7 @@ type leaseRecords interface {
 	Overdue(now clock.Instant, limit time.Duration) []ids.Session
 
 	Openers(ids.Inode) []ids.Session
+	OpenedBy(ids.Session) []ids.Inode
 	NoteOpen(ids.Session, ids.Inode)
 	HadOpen(ids.Session, ids.Inode, clock.Instant)
 	Closed(ids.Session, ids.Inode, clock.Instant)

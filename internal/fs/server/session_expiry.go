@@ -119,7 +119,9 @@ func (se *sessionExpiry) detachAway(ss *session, reach lease.Reach, next ids.Ino
 	if se.sessions.get(ss.id) != ss { // it has ended meanwhile
 		return
 	}
-	se.detach(ss, reach, next).setAway(all)
+	a := se.detach(ss, reach, next)
+	a.setAway(all)
+	a.open = se.leases.OpenedBy(ss.id)
 	se.leases.dropSession(ss.id)
 	se.leases.wakeAllWaiters()
 	se.lockWaiters.wakeAll()

@@ -84,6 +84,7 @@ type detachedSession struct {
 	away   bool      // its read leases are void, and its write leases can be taken once they are not reserved
 	losses losses
 	kept   []ids.Inode // files that others have removed and that are kept for it
+	open   []ids.Inode // files that it had open without a lease when it went away; sorted
 	over   bool        // it has reported its leases, or has ended
 
 	returning bool // it is reporting its leases, which may include those on inodes that were only seen

@@ -68,32 +68,38 @@ func (x *watchHub) inheritAbandoned(last *atomic.Int64) {
 type abandonment struct {
 	by    ids.Session
 	reach lease.Reach
-	at    int64 // a file with a later mtime has been written again
+	open  []ids.Inode // sorted; a writer between two writes has no lease if another node has just looked at the file
+	at    int64       // a file with a later mtime has been written again
+}
+
+func (b abandonment) covers(ino ids.Inode) bool {
+	_, open := slices.BinarySearch(b.open, ino)
+	return open || b.reach.Covers(ino, Write)
 }
 
 // recordAbandoned records that a session's pending changes may be lost, so that no comparison reports its files as complete.
 func (x *watchHub) recordAbandoned(id ids.Session) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	reach := x.leases.Reach(id)
+	reach, open := x.leases.Reach(id), x.leases.OpenedBy(id)
 	if a := x.sessions.detachedOf(id); a != nil {
-		reach = a.reach
+		reach, open = a.reach, a.open
 	} else if ss := x.sessions.get(id); ss != nil && !ss.reported { // it has not reported its leases to this leader
 		reach = lease.Everywhere()
 	}
-	if len(reach.Write.Parts) > 0 {
+	if len(reach.Write.Parts)+len(open) > 0 {
 		x.abandoned = slices.DeleteFunc(x.abandoned, func(a abandonment) bool { return a.by == id })
 		if len(x.abandoned) == maxAbandoned {
 			x.forgotten, x.abandoned = max(x.forgotten, x.abandoned[0].at), x.abandoned[1:]
 		}
-		x.abandoned = append(x.abandoned, abandonment{id, reach, clock.Cluster().UnixNano()})
+		x.abandoned = append(x.abandoned, abandonment{id, reach, open, clock.Cluster().UnixNano()})
 	}
 }
 
 // incomplete reports whether a file may lack the last changes of a failed writer. The caller holds tenure.mu.
 func (x *watchHub) incomplete(a *meta.Attr) bool {
 	last := max(a.Mtime, a.Btime) // programs give new files old mtimes
-	return last <= x.forgotten || slices.ContainsFunc(x.abandoned, func(b abandonment) bool { return last <= b.at && b.reach.Covers(a.Ino, Write) })
+	return last <= x.forgotten || slices.ContainsFunc(x.abandoned, func(b abandonment) bool { return last <= b.at && b.covers(a.Ino) })
 }
 
 // writer is a session as a source of events.
