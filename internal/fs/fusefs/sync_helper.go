@@ -29,6 +29,10 @@ const (
 // keepPageDirty is the helper's work. It returns when the serving process has closed the pipe, has been killed or is stopped.
 func keepPageDirty(server int) error {
 	signal.Ignore(syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGPIPE) // meant for the serving process
+	// Linux 6.12 and earlier give the device the file's cached size, which is zero until the first stat.
+	if _, err := os.Stat(syncMountPath); err != nil {
+		return err
+	}
 	dev, err := loop.Attach(syncMountPath)
 	if err != nil {
 		return fmt.Errorf("cannot attach a loop device: %w", err)

@@ -2,6 +2,7 @@ package fusefs
 
 import (
 	"context"
+	"log/slog"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -16,7 +17,7 @@ func TestSyncWaitsForTheFlush(t *testing.T) {
 	testenv.Root(t, "for a loop device")
 	const flushTakes = 100 * time.Millisecond
 	var written, flushed atomic.Int32
-	m := New(Config{Dir: t.TempDir(), Sync: func(context.Context) error {
+	m := New(Config{Dir: t.TempDir(), Log: slog.New(slog.NewTextHandler(t.Output(), nil)), Sync: func(context.Context) error {
 		pending := written.Load()
 		time.Sleep(flushTakes)
 		flushed.Store(pending)
