@@ -27,7 +27,7 @@ func TestDisturbedVolumeRestore(t *testing.T) {
 	c.ContainsAs("n1", writing+"unum volume restore --force v s 2>&1", "another program changed /unum/v/log")
 
 	// The root volume keeps what Unum has added since the snapshot, and is checked all the same.
-	c.MustAs("n1", "echo > log; mkdir -p .roots/0; unum notify root early; unum volume snapshot root s; mkdir -p .roots/0/image/bin .agents/0; touch .agents/0/a gone; unum notify root kept")
+	c.MustAs("n1", "echo > log; mkdir -p .roots/0; unum notify root early; unum volume snapshot --alone root s; mkdir -p .roots/0/image/bin .agents/0; touch .agents/0/a gone; unum notify root kept")
 	c.FailsAs("n1", `(while :; do echo >> log; done) >/dev/null 2>&1 & trap "kill $!; wait" EXIT; until [ $(wc -c < log) -gt 1 ]; do :; done
 		unum volume restore root s`, "another program changed /unum/log")
 	c.ContainsAs("n1", "unum volume restore root s; test ! -e gone; ls .agents/0/a .roots/0/image/bin", "restored as it was")
