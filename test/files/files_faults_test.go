@@ -32,7 +32,7 @@ func TestFilesUnderFaults(t *testing.T) {
 	t.Run("answer lost", func(t *testing.T) { answerLost(c.In(t), t, nodes) })
 	t.Run("daemon killed among creates", func(t *testing.T) { killedAmongCreates(c.In(t), t, nodes) })
 	t.Run("clocks apart", func(t *testing.T) { clocksApart(c.In(t), t) })
-	t.Run("one disk full", func(t *testing.T) { oneDiskFull(c.In(t), t) })
+	t.Run("two disks full", func(t *testing.T) { twoDisksFull(c.In(t), t) })
 	t.Run("few descriptors", func(t *testing.T) { startWithFew(c.In(t), t) })
 }
 
@@ -271,9 +271,7 @@ func killedAmongCreates(c *harness.Cluster, t *testing.T, nodes []string) {
 	}
 }
 
-// clocksApart: two writers whose clocks are two hours apart. What one wrote later
-// is what is there, and is the younger file; and files that one of them makes are as old as
-// the order in which it made them, wherever the directory's time is.
+// clocksApart has two writers whose clocks are two hours apart. Whatever is written later gets the later time.
 func clocksApart(c *harness.Cluster, t *testing.T) {
 	c.Lab("clock", "n1", "+1h")
 	c.Lab("clock", "n2", "-1h")
@@ -289,21 +287,23 @@ func clocksApart(c *harness.Cluster, t *testing.T) {
 	}
 	c.Must("n1", "mkdir /unum/clocks && echo 1 > /unum/clocks/ahead")
 	made := strings.Fields(c.Must("n2", "cd /unum/clocks && for i in c a b; do echo $i > $i; done; mv a d; echo more >> c; ls -tr; stat -c %Y ahead b"))
-	if want := []string{"d", "b", "c", "ahead"}; len(made) != 6 || !slices.Equal(made[:4], want) {
+	if want := []string{"ahead", "d", "b", "c"}; len(made) != 6 || !slices.Equal(made[:4], want) {
 		t.Errorf("from the oldest on: %v, want %v", made, want)
 	} else if ahead, err := strconv.Atoi(made[4]); err != nil {
 		t.Error(err)
-	} else if behind, err := strconv.Atoi(made[5]); err != nil || ahead-behind < 7000 {
-		t.Errorf("the clocks are two hours apart, and files made there %d s: %v", ahead-behind, err)
+	} else if behind, err := strconv.Atoi(made[5]); err != nil || behind-ahead > 600 {
+		t.Errorf("files that were made one after the other are %d s apart: %v", behind-ahead, err)
 	}
 }
 
-// oneDiskFull: ENOSPC comes at the write, on every node, before a storing node's
+// twoDisksFull: ENOSPC comes at the write, on every node, before a storing node's
 // disk is at its end; what was acknowledged stays.
-func oneDiskFull(c *harness.Cluster, t *testing.T) {
+func twoDisksFull(c *harness.Cluster, t *testing.T) {
 	sum := c.Must("n1", "head -c 3000000 /dev/urandom > /unum/kept && sync /unum/kept && sha256sum < /unum/kept")
-	c.Must("n2", `a=$(df --output=avail -B1M /var/lib/unum | tail -1); fallocate -l $((a-60))M /var/lib/unum/filler`)
-	defer c.Heal("n2")
+	for _, n := range []string{"n2", "n3"} {
+		c.Must(n, `a=$(df --output=avail -B1M /var/lib/unum | tail -1); fallocate -l $((a-60))M /var/lib/unum/filler`)
+	}
+	defer c.Heal("n2", "n3")
 	for _, n := range []string{"n1", "n2", "n3"} {
 		harness.Until(t, n+" is told at the write", 30*time.Second, func() bool {
 			r := c.Run(n, "head -c 1000 /dev/zero | dd of=/unum/more conv=notrunc status=none")

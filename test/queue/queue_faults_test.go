@@ -153,13 +153,15 @@ func TestQueueFaults(t *testing.T) {
 		c.QWant("n1", harness.CountStates(high), "1 R")
 		c.QWant("n1", "touch low-go; unum kill "+high+"; unum wait "+low+"; cat low", "begun")
 	})
-	t.Run("a full disk", func(t *testing.T) {
+	t.Run("full disks", func(t *testing.T) {
 		c := c.In(t)
-		c.Must("n2", `a=$(df --output=avail -B1M /var/lib/unum | tail -1); fallocate -l $((a-60))M /var/lib/unum/filler`)
+		for _, n := range []string{"n2", "n3"} {
+			c.Must(n, `a=$(df --output=avail -B1M /var/lib/unum | tail -1); fallocate -l $((a-60))M /var/lib/unum/filler`)
+		}
 		c.QUntil("n1", "head -c 1000 /dev/zero | dd of=more conv=notrunc status=none 2>&1 | grep -o 'No space left'", "No space left")
 		c.QFails("n1", "sbatch --wrap 'echo full'", 1, "are reserved")
 		c.QFails("n1", "unum wait $(unum submit --out more echo lost)", 1)
-		c.Heal("n2")
+		c.Heal("n2", "n3")
 		c.QUntil("n1", "sbatch --wait --quiet -o room --wrap 'echo room' >/dev/null 2>&1; cat room", "room")
 	})
 }
