@@ -52,6 +52,7 @@ type flusher struct {
 	syncs       syncQueue
 	slots       storeSlots
 	space       spaceEstimate
+	deferrals   deferrals
 	queuedAhead atomic.Int64  // uploads that wait for a slot
 	flushed     atomic.Uint64 // the bytes that flushes have waited for
 
@@ -99,6 +100,7 @@ func (fl *flusher) flushTurn(ctx context.Context, req vfs.Request, first session
 		if fl.unanswered == nil {
 			fl.packed = nil
 		}
+		fl.deferrals.full.Store(errs.Has(err, errs.NoSpace))
 		<-fl.backlog.turn
 	}()
 	if err := fl.resend(ctx, req, first); err != nil {
@@ -213,6 +215,7 @@ func (fl *flusher) store(ctx context.Context, s session.State, put func(context.
 	for delay := backoff.New(session.RetryFirst, session.RetryMost); ; {
 		name, err := put(ctx, data)
 		if errs.Has(err, errs.NoSpace) && fl.cfg.Reclaim != nil { // the gossiped free space was outdated
+			fl.deferrals.full.Store(true) // the following waits outlast a recall
 			free := fl.reclaim(ctx, uint64(len(data)), false)
 			if fl.awaitCompaction(ctx, free, func() uint64 { return 0 }, alwaysBlocks) > Reserve {
 				name, err = put(ctx, data)

@@ -181,7 +181,12 @@ func (lh *leaseHolder) recall(ctx context.Context, q *server.RecallRequest) (r s
 		in.mu.Unlock()
 		return r, nil
 	}
+	deferred := lh.flusher.deferrals.defers(in)
 	in.mu.Unlock()
+	if deferred {
+		lh.sess.Step() // a leader of release 0.5 ignores the answer, but then waits for a minute
+		return r, errDeferred
+	}
 	if q.Mode == server.Write { // perhaps to put another file in its place
 		lh.linger(in)
 	}

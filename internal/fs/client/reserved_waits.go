@@ -19,7 +19,7 @@ const (
 	waitGap = 2 * time.Second
 )
 
-// reservedWaits tells users why their programs wait for an unresponsive node, once in each reservation.
+// reservedWaits tells users why their programs wait for another node, once in each reservation.
 type reservedWaits struct {
 	cfg *Config
 
@@ -46,7 +46,7 @@ func (w *reservedWaits) note(thread uint32, why error) {
 	if !w.isNewsTo(uid) {
 		return
 	}
-	w.cfg.Log.Warn("a program waits for a file of an unresponsive node", "thread", thread, "why", errs.Line(why))
+	w.cfg.Log.Warn("a program waits for a reserved file", "thread", thread, "why", errs.Line(why))
 	if len(name) > 0 && w.cfg.Tell != nil {
 		w.cfg.Tell(uid, name[0]+" is waiting for a file: "+why.Error())
 	}

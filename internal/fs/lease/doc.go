@@ -40,6 +40,7 @@
 // # Failure
 //
 // Overdue reports holders that do not answer a recall. The caller ends their sessions and calls
-// SessionEnded, which unblocks the waiters. Leases granted by an earlier leader are the caller's
+// SessionEnded, which unblocks the waiters. A holder that answers
+// and cannot release its lease yet is not overdue; see Defer. Leases granted by an earlier leader are the caller's
 // concern: it waits for the old sessions or starts with an empty table.
 package lease

@@ -51,6 +51,8 @@ const (
 	Recall
 	// Dismissed answers an Acquire or Claim that Dismiss has taken out of the queues: Ticket, Session.
 	Dismissed
+	// Deferred is the same for Defer: Ticket, Session, and the Ino that is kept.
+	Deferred
 )
 
 // String returns the kind's word.
@@ -68,6 +70,8 @@ func (k Kind) String() string {
 		return "recall"
 	case Dismissed:
 		return "dismissed"
+	case Deferred:
+		return "deferred"
 	}
 	return fmt.Sprintf("kind %d", uint8(k))
 }
@@ -361,6 +365,24 @@ func (t *Table) Dismiss(now clock.Instant, s ids.Session) (out []Effect) {
 			inos = append(inos, t.withdraw(r)...)
 			out = append(out, Effect{Kind: Dismissed, Ticket: r.ticket, Session: r.session})
 		}
+	}
+	slices.Sort(inos)
+	return t.pumpAll(now, slices.Compact(inos), out)
+}
+
+// Defer says that s has answered the recall of grant seq, but must keep the lease for now. The recall counts as new,
+// and the requests that wait for ino leave all queues.
+func (t *Table) Defer(now clock.Instant, s ids.Session, ino ids.Inode, seq uint64) (out []Effect) {
+	if h, held := t.Find(s, ino); !held || h.Seq != seq || !h.Recalled {
+		return nil
+	}
+	in := t.inodes[ino]
+	in.holder(s).at = now
+	var inos []ids.Inode
+	for len(in.queue) > 0 {
+		r := in.queue[0].req
+		inos = append(inos, t.withdraw(r)...)
+		out = append(out, Effect{Kind: Deferred, Ticket: r.ticket, Session: r.session, Ino: ino})
 	}
 	slices.Sort(inos)
 	return t.pumpAll(now, slices.Compact(inos), out)

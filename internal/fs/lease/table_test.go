@@ -129,6 +129,23 @@ func TestRelinquishingAnOlderGrantIsNotEnough(t *testing.T) {
 	want(t, "claim", tab.Claim(0, 3, []ids.Inode{5}, 1, []Held{{5, 1}}), Effect{Kind: Recall, Session: 1, Ino: 5, Mode: Write, Seq: 2})
 }
 
+func TestDeferredRecall(t *testing.T) {
+	const later = clock.Instant(time.Hour)
+	tab := New()
+	tab.Acquire(0, 1, 9, Write, 1)
+	tab.Claim(0, 2, []ids.Inode{8, 9}, 2, nil)
+	want(t, "another file waits behind the claim", tab.Acquire(0, 3, 8, Write, 3))
+	want(t, "an older grant", tab.Defer(later, 1, 9, 0))
+	want(t, "the claim leaves", tab.Defer(later, 1, 9, 1),
+		Effect{Kind: Deferred, Ticket: 2, Session: 2, Ino: 9}, Effect{Kind: Granted, Ticket: 3, Session: 3, Ino: 8, Mode: Write, Seq: 2})
+	if o := tab.Overdue(later, time.Second); o != nil {
+		t.Errorf("overdue: %v", o)
+	}
+	if o := tab.Overdue(2*later, time.Second); !slices.Equal(o, []ids.Session{1}) {
+		t.Errorf("overdue after no further answer: %v", o)
+	}
+}
+
 func TestWaitersOfAnEndedSession(t *testing.T) {
 	tab := New()
 	tab.Acquire(0, 1, 5, Write, 1)

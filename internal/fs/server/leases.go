@@ -97,7 +97,12 @@ func (lm *leaseManager) submit(ctx context.Context, s ids.Session, m Mode, inos 
 	ctx, cancel := context.WithTimeout(ctx, maxWait)
 	defer cancel()
 	for {
-		if e, err := lm.submitOnce(ctx, s, m, inos, request); err != nil || e.Kind != lease.Dismissed {
+		e, err := lm.submitOnce(ctx, s, m, inos, request)
+		if e.Kind == lease.Deferred {
+			if err := lm.sendAway(ctx, e.Ino); err != nil {
+				return lease.Effect{}, err
+			}
+		} else if err != nil || e.Kind != lease.Dismissed {
 			return e, err
 		}
 	}

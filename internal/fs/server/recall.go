@@ -5,8 +5,13 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/lease"
 )
+
+// deferredFor is the pause before a deferred recall is repeated. It is below stallGrace.
+const deferredFor = 250 * time.Millisecond
 
 // recall asks a session for one lease, until the session has released the lease or has ended.
 func (lm *leaseManager) recall(e lease.Effect) {
@@ -49,10 +54,48 @@ func (lm *leaseManager) recall(e lease.Effect) {
 			lm.mu.Unlock()
 			return
 		}
-		if !clock.Sleep(lm.ctx, 50*time.Millisecond) {
+		pause := 50 * time.Millisecond
+		if errs.Has(err, errs.Reserved) && lm.deferRecall(ss, e) {
+			pause = deferredFor
+		}
+		if !clock.Sleep(lm.ctx, pause) {
 			return
 		}
 	}
+}
+
+// deferRecall accepts a holder's answer that it must keep a lease for now, and reports whether it has. Such a node is
+// alive, and ending its session would lose its changes (P13). A client node is believed only while the disks are full.
+func (lm *leaseManager) deferRecall(ss *session, e lease.Effect) bool {
+	blocks, measured := lm.cfg.Blocks.(Compactable)
+	full := measured && tight(blocks)
+	lm.mu.Lock()
+	defer lm.mu.Unlock()
+	if ss.client != nil && !(full && lm.holdsWrite(ss.id, e.Ino) && lm.sessions.reservationOf(ss) > 0) {
+		return false
+	}
+	lm.dispatch(lm.table.Defer(clock.Now(), e.Session, e.Ino, e.Seq))
+	return true
+}
+
+// sendAway returns the error for a request that a deferred recall of ino keeps out, or nil if it should queue again. A
+// client asks again by itself, as after awaitReservation.
+func (lm *leaseManager) sendAway(ctx context.Context, ino ids.Inode) error {
+	lm.mu.Lock()
+	defer lm.mu.Unlock()
+	c := callerIn(ctx)
+	asker := lm.sessions.get(c.Session)
+	for _, h := range lm.table.Holders(ino) {
+		if holder := lm.sessions.get(h.Session); asker != nil && holder != nil && h.Recalled {
+			class := errs.Reserved
+			if !c.Waits || asker.isVisitor() { // the class may not reach it
+				class = errs.Busy
+			}
+			return errs.E(class, "", "", "%v keeps the file until it can store its changes, or the log of a checkpoint", holder.node).
+				WithRemedy("unum status; if the disks are full, free space, or remove on %v the files that it has just written", holder.node)
+		}
+	}
+	return nil
 }
 
 // recallMany recalls several leases of one session with one call. Each lease that the reply does not release is then
