@@ -11,6 +11,7 @@ type cacheTotals struct {
 	bulk    bulkCache
 	syncers recentSyncs
 	order   volumeOrder
+	refused refusedPages
 }
 
 // share is one client's part of a total.

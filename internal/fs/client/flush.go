@@ -291,6 +291,7 @@ func (fl *flusher) run(ctx context.Context) {
 		if cause := context.Cause(ctx); cause == session.ErrResting {
 			return
 		} else if cause != nil {
+			fl.cfg.totals.refused.saveAll(fl)
 			last, cancel := context.WithTimeout(context.Background(), lastFlush)
 			fl.kernel.mount.Store(nil) // the mount has already ended
 			s, _ := fl.sess.Current()

@@ -77,8 +77,10 @@ func (in *inode) committed(p *journal.Pending, off, end uint64) (n uint64) {
 // The removals must be flushed, and the kernel must forget the files.
 const removedWithin = time.Second
 
-// noteClose counts the closing of a removed file as a removal, because its space returns only then.
+// noteClose counts the closing of a removed file as a removal, because its space returns only then. It also ends the
+// wait of refused pages.
 func (fw *fileWriter) noteClose(in *inode) {
+	fw.saveUnmapped(in)
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	if in.attr.Nlink == 0 {

@@ -33,6 +33,7 @@ func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 		n, refused, err := c.writer.writeBack(ctx, req, in, off, data, w)
 		if refused {
 			c.refusePages(in, err)
+			c.writer.keepRefused(in, fh, off, data, err)
 		}
 		return n, err
 	}
@@ -142,6 +143,9 @@ func (c *Client) commitIfPartlyKept(ctx context.Context, req vfs.Request, s sess
 func (fw *fileWriter) put(req vfs.Request, in *inode, p *journal.Pending, done *logEntry, off uint64, data []byte, w vfs.WriteInfo) {
 	kept, stays := fw.backlog.reserveEntry(done, off, data)
 	p.Write(off, kept, stays)
+	if fw.droppedPages.Load() { // refused pages must not cover newer data when they are restored
+		fw.cfg.totals.refused.drop(in, off, off+uint64(len(data)))
+	}
 	in.changes.NoteWrite(len(data))
 	in.attr.Size = max(in.attr.Size, off+uint64(len(data)))
 	in.modify(now())
@@ -152,7 +156,7 @@ func (fw *fileWriter) put(req vfs.Request, in *inode, p *journal.Pending, done *
 	fw.backlog.events.note(change.Modify, in, fromKernel(req))
 }
 
-// writeBack accepts dirty pages of a mapping. refused says that they were dropped for lack of space or quota.
+// writeBack accepts dirty pages of a mapping. refused says that they were not accepted for lack of space or quota.
 func (fw *fileWriter) writeBack(ctx context.Context, req vfs.Request, in *inode, off uint64, data []byte, w vfs.WriteInfo) (n int, refused bool, err error) {
 	settle, refusal := fw.admitPages(ctx, in, off, uint64(len(data)))
 	defer settle()

@@ -16,7 +16,7 @@ import (
 // back. A page that does not fit is refused then: once accepted, it would block every later change of the volume.
 
 const (
-	// mappedReserve is the part of Reserve that mapped pages may use. A refusal loses them, so those of a database's
+	// mappedReserve is the part of Reserve that mapped pages may use. A refusal takes them out of the file, so those of a database's
 	// lock file or index still fit when write has begun to fail.
 	mappedReserve = 16 << 20
 	// pagesFlushLimit bounds a write-back's wait for a flush or the leader. It is below refusalLimit, because the

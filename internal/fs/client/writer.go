@@ -111,11 +111,15 @@ func (fw *fileWriter) change(ctx context.Context, req vfs.Request, in *inode, n 
 	if n.launder { // see handle.use
 		author = nil
 	}
+	before := in.attr.Size
 	if err = fw.backlog.changeFile(req, author, in, f); err != nil {
 		in.hold.Done()
 		in.changed()
 	} else if p := in.changes.Pending; p != nil && p.Grown && (!in.content.extents.Empty() || min(in.attr.Alloc, p.Cut) > keptUnread) {
 		fw.content.keepExtents(in)
+	}
+	if in.attr.Size < before && fw.droppedPages.Load() {
+		fw.cfg.totals.refused.drop(in, in.attr.Size, journal.Uncut)
 	}
 	if req.InProcess { // the kernel has not seen this change, so it must adopt the next attributes
 		in.kernel.sized, in.kernel.rights, in.kernel.keeps = false, rights{}, 0

@@ -117,11 +117,11 @@ func (c *chunk) add(s span) int {
 // Truncate drops content from size on and remembers the cut.
 func (p *Pending) Truncate(size uint64) {
 	p.Cut = min(p.Cut, size)
-	p.drop(size, Uncut)
+	p.Drop(size, Uncut)
 }
 
-// drop forgets content within [lo, hi).
-func (p *Pending) drop(lo, hi uint64) {
+// Drop forgets content within [lo, hi).
+func (p *Pending) Drop(lo, hi uint64) {
 	for i, c := range p.chunks {
 		var keep []span
 		for _, s := range c.spans {

@@ -28,6 +28,9 @@ type Rest struct {
 	// Redone says that only a job had seen these changes, and that it makes them again from its checkpoint.
 	Redone bool `cbor:"9,keyasint,omitempty"`
 
+	// Refused says that the changes did not fit into a quota or the disks. Any user can cause that at will.
+	Refused bool `cbor:"-"`
+
 	Part bool `cbor:"-"` // the daemon ended while it wrote it, or its journal has failed
 	Held bool `cbor:"-"` // in memory only
 	// Expires is when discarded data is removed, in Unix nanoseconds, or Never. It is 0 for other rests.

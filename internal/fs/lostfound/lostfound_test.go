@@ -208,6 +208,24 @@ func TestOnlyTheDiskLimitsKeep(t *testing.T) {
 	}
 }
 
+// A user cannot fill the disk with pages that a quota has refused, and hears when they are no longer kept.
+func TestRefusedChangesAreBounded(t *testing.T) {
+	s := open(t, newDisk(t))
+	var last Rest
+	s.Announce = func(r Rest) { last = r }
+	for range maxOwnerRests + 1 {
+		s.Keep(Rest{Refused: true}, []File{sample("a", 1)})
+	}
+	if n := s.Summary(); n.Rests != maxOwnerRests || n.Dropped == 0 || last.ID != 0 || last.Owner != 1 {
+		t.Errorf("%+v; announced %+v", n, last)
+	}
+	s.Keep(Rest{Refused: true}, []File{sample("a", 2)})
+	s.Keep(Rest{}, []File{sample("a", 1)})
+	if n := s.Summary(); n.Rests != maxOwnerRests+2 {
+		t.Errorf("another owner's, and those of a lost session: %+v", n)
+	}
+}
+
 // What neither the disk nor the memory takes is counted.
 func TestBounds(t *testing.T) {
 	m := newDisk(t)

@@ -26,6 +26,8 @@ const (
 	maxRests = 1000
 	// maxBytes is the same for their content.
 	maxBytes = 1 << 30
+	// maxOwnerRests and maxOwnerBytes are the same for one owner and Rest.Refused, or those would evade the quotas.
+	maxOwnerRests, maxOwnerBytes = maxRests / 10, maxBytes / 4
 	// maxHeld is how much content may stay in memory while the disk refuses it.
 	maxHeld = 256 << 20
 	// keepFree is what a rest leaves free on the disk, for the groups' logs.
@@ -40,7 +42,8 @@ type Store struct {
 	dir string
 	log *slog.Logger
 
-	// Announce, if it is set before the first Keep, is told of each rest that Keep has added. It must not block.
+	// Announce, if it is set before the first Keep, is told of each rest that Keep has added, and with ID 0 of
+	// each that it has had no room for. It must not block.
 	Announce func(Rest)
 
 	writing sync.Mutex // one writes or removes at a time
@@ -127,7 +130,11 @@ func (s *Store) Keep(r Rest, files []File) {
 		k := &kept{Rest: r, files: fs}
 		k.ID, k.Owner, k.Files, k.Bytes, k.Held = s.next, owner, len(fs), size(fs), true
 		s.next++
-		s.rests[k.ID], added = k, append(added, k)
+		if added = append(added, k); r.Refused && s.hasEnough(owner) {
+			s.discard(k)
+		} else {
+			s.rests[k.ID] = k
+		}
 	}
 	s.mu.Unlock()
 	s.write()
@@ -135,12 +142,37 @@ func (s *Store) Keep(r Rest, files []File) {
 		s.write()
 	}
 	for _, k := range added {
-		if r, err := s.Get(k.ID); err == nil {
+		r, err := s.Get(k.ID)
+		if err == nil {
 			s.log.Error("unflushed changes set aside", "lost", r.ID, "uid", r.Owner, "files", r.Files, "bytes", r.Bytes)
-			if s.Announce != nil {
-				s.Announce(r)
-			}
+		} else {
+			r = Rest{Owner: k.Owner, Files: k.Files, Why: k.Why, Redone: k.Redone}
 		}
+		if s.Announce != nil {
+			s.Announce(r)
+		}
+	}
+}
+
+// hasEnough reports whether an owner has reached the limits for Rest.Refused. The caller holds s.mu, as for discard.
+func (s *Store) hasEnough(owner uint32) bool {
+	var rests, bytes int64
+	for _, k := range s.rests {
+		if k.Owner == owner && !k.Redone {
+			rests, bytes = rests+1, bytes+k.Bytes
+		}
+	}
+	return rests >= maxOwnerRests || bytes >= maxOwnerBytes
+}
+
+// discard gives up a rest for which there is no room.
+func (s *Store) discard(k *kept) {
+	s.dropped += k.Bytes
+	k.Held = false
+	delete(s.rests, k.ID)
+	for i := range k.files {
+		f := &k.files[i]
+		s.log.Error("lost changes dropped: the disk has no room for them", "path", f.Path, "inode", uint64(f.Attr.Ino), "bytes", f.bytes())
 	}
 }
 
@@ -172,12 +204,7 @@ func (s *Store) shedHeld(added []*kept) (shrunk bool) {
 			held += k.Bytes
 			continue
 		}
-		s.dropped += k.Bytes
-		delete(s.rests, k.ID)
-		for i := range k.files {
-			f := &k.files[i]
-			s.log.Error("lost changes dropped: the disk has no room for them", "path", f.Path, "inode", uint64(f.Attr.Ino), "bytes", f.bytes())
-		}
+		s.discard(k)
 	}
 	return shrunk
 }
