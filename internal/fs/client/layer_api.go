@@ -98,6 +98,20 @@ func (t *Tree) SwapTag(ctx context.Context, ino ids.Inode, name string, value []
 	return was, err
 }
 
+// ExtendTag is for a page write-back that cannot wait. It replaces a known tag with f's result, which is committed no later
+// than the page. It reports whether it has.
+func (t *Tree) ExtendTag(ctx context.Context, ino ids.Inode, name string, f func(was []byte) []byte) (done bool) {
+	was, known := t.KnownTag(ino, name)
+	value := f(was)
+	if !known || slices.Equal(was, value) {
+		return known
+	}
+	return t.admitted(ctx, ino, true, func(ctx context.Context, c *Client, in *inode) (err error) {
+		_, done, err = c.writer.setTag(ctx, in, name, value)
+		return err
+	}) == nil && done
+}
+
 // setTag makes the change for SwapTag. The caller is admitted.
 func (fw *fileWriter) setTag(ctx context.Context, in *inode, name string, value []byte) (was []byte, done bool, err error) {
 	fw.backlog.cut.RLock()

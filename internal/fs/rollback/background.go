@@ -10,30 +10,41 @@ import (
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
-// A request may have pages of its file locked while a log is written for it. A recall that is not answered costs the node its
-// session, and no session follows a lost one before the pages are free. So a log is not waited for at any price.
+// A request may have pages of its file locked while a log is written for it. The file's recall is then deferred, so that whoever
+// wants the file waits for the log too. Only a mapped page cannot wait while the session is in doubt, because neither that
+// session nor the next one continues before the pages are free.
 
 const (
-	// pagesWait is how long the emptying of a file's pages is held up for logs, by all requests together.
+	// pagesWait is how long logs hold up the emptying of a file's pages before its recall is deferred, or mapped pages go ahead.
 	pagesWait = 2 * time.Second
 	// pagesLook is how often a request that waits for a log looks whether it holds that up.
 	pagesLook = 50 * time.Millisecond
 )
 
 var (
-	errWanted = errs.E(errs.IO, "", "", "writing the checkpoint's log took too long while others waited for the file")
+	errWanted = errs.E(errs.IO, "", "", "writing the checkpoint's log took too long during an outage")
 	errLost   = errs.E(errs.IO, "", "", "the node has lost its session with the volume")
 )
 
 // awaitLog runs f, which writes logs for a request on ino. f runs apart from the request, so a signal does not end
-// it. The wait ends early with errLost or errWanted. back marks the write-back of a mapped page, which must not wait
-// for a session that is in doubt.
+// it. The wait ends early with errLost. back marks the write-back of a mapped page, which gets errWanted instead of
+// waiting for a session that is in doubt.
 func (t *Tree) awaitLog(req vfs.Request, ino ids.Inode, back bool, f func(context.Context) error) error {
-	wanted := func(s client.Standing) bool { return s.Wanted > pagesWait && (s.Sure || back) }
-	if s := t.client.Standing(ino); back && !s.Lost && wanted(s) { // there may be thousands more of them
+	wanted := func(s client.Standing) bool { return back && !s.Sure && s.Wanted > pagesWait }
+	if s := t.client.Standing(ino); !s.Lost && wanted(s) { // there may be thousands more of them
 		return errWanted
 	}
-	return t.await(req, ino, wanted, f)
+	var release func()
+	err := t.await(req, ino, func(s client.Standing) bool {
+		if release == nil && s.Wanted > pagesWait {
+			release = t.client.Withhold(ino)
+		}
+		return wanted(s)
+	}, f)
+	if release != nil {
+		release()
+	}
+	return err
 }
 
 // awaitMark returns an inode's mark. Asking for it takes one request to the leader and concerns no log, so only errLost

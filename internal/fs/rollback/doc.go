@@ -34,6 +34,6 @@
 // A change that cannot be logged becomes a conflict, and the job continues. Its operation fails only
 // if the conflict cannot be written either, or if the session is lost meanwhile. An outside operation
 // fails if a conflict cannot be written. Write-back of a mapped page never fails. A lease recall waits
-// for at most pagesWait; then the job's change proceeds and the conflict is written afterwards. An
-// interrupted PutBack is repeated, on any node.
+// for the logs. Only while the session is in doubt does a mapped page proceed after pagesWait, with
+// the mark; the conflict is written afterwards. An interrupted PutBack is repeated, on any node.
 package rollback

@@ -23,11 +23,26 @@ func (t *Tree) before(ctx context.Context, req vfs.Request, j *job, ino ids.Inod
 	err := t.awaitLog(req, ino, back, func(ctx context.Context) error {
 		return t.note(&noting{ctx: ctx, job: j, about: ino, back: back}, func(n *noting) error { return n.change(ino, s) })
 	})
-	if err == nil || err == errLost || err != errWanted && !back {
+	if err == nil || err == errLost || !back {
 		return err
+	}
+	// The page goes ahead of the logs. With the mark, a reader waits for them, even after a crash of this node.
+	if !t.client.ExtendTag(req.Connection(), ino, markName, func(was []byte) []byte { return withLogs(was, j.live()) }) {
+		t.cfg.Log.Warn("cannot mark a file that a job has changed", "job", uint64(j.Job), "inode", uint64(ino))
 	}
 	t.retryLog(req, j, ino, epoch, func(ctx context.Context) error { return t.tell(ctx, j.Logs, t.unnoted(ino, "", err)) })
 	return nil
+}
+
+// withLogs returns a mark that also names logs, and is not that of an output file.
+func withLogs(mark []byte, logs []*jobLog) []byte {
+	named := slices.Collect(slices.Chunk(mark[:len(mark)&^7], 8))
+	for log := range slices.Chunk(markOf(logs), 8) {
+		if !slices.ContainsFunc(named, func(b []byte) bool { return slices.Equal(b, log) }) {
+			named = append(named, log)
+		}
+	}
+	return slices.Concat(named...)
 }
 
 // change does f, by which who changes an inode, and its content in s.

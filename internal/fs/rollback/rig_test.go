@@ -97,6 +97,9 @@ type hub struct {
 	asking   atomic.Pointer[func()]        // runs before the next question for extended attributes
 	serving  sync.RWMutex
 	over     atomic.Bool
+
+	deferred  atomic.Int64 // recalls
+	unrenewed atomic.Bool  // node 2 cannot renew its sessions
 }
 
 type port struct {
@@ -117,12 +120,18 @@ func (p port) Call(ctx context.Context, to ids.Node, m string, req any, data []b
 		p.waiting.Add(1)
 		<-*p.held.Load()
 	}
+	if p.self == 2 && p.unrenewed.Load() && (m == server.MethodRenew || m == server.MethodRenewSet) {
+		return nil, errs.Unavailable.Err()
+	}
 	f, there := p.handlers.Load(fmt.Sprint(to, m))
 	if !there || p.over.Load() || !p.serving.TryRLock() {
 		return nil, errs.Unavailable.Err()
 	}
 	defer p.serving.RUnlock()
 	r, d, err := f.(handler)(ctx, p.self, wire.MustMarshal(req), data)
+	if m == server.MethodRecall && errs.Has(err, errs.Reserved) {
+		p.deferred.Add(1)
+	}
 	if err == nil && resp != nil && r != nil {
 		err = wire.Unmarshal(wire.MustMarshal(r), resp)
 	}

@@ -150,8 +150,35 @@ func TestMappingWithRecall(t *testing.T) {
 // restart has a tree know no more than the next daemon would.
 func (t *Tree) restart() { t.jobs.all.Store(New(t.cfg).jobs.all.Load()) }
 
-// A recall is answered though the log does not take its entries, and the doubt follows.
-func TestLogThatDoesNotAnswer(t *testing.T) {
+// Another node does not get a job's change before the log has it, and its wait costs no session.
+func TestReaderWaitsForAStalledLog(t *testing.T) {
+	testenv.Declare(t, testenv.Quick, testenv.Files)
+	t.Parallel()
+	w := newWorld(t)
+	w.a.mount()
+	old := strings.Repeat("old ", 1<<18)
+	ino, job := w.b.put("/f", old), w.a.process()
+	job.do("map %s/f", w.a.dir)
+	log := job.follow("/v")
+	w.b.look(log)
+	job.do("store 0 new")
+	epoch, held, read := w.a.client.Standing(ino).Epoch, make(chan struct{}), make(chan string, 1)
+	w.hub.held.Store(&held)
+	go func() { read <- w.b.content(ino) }()
+	w.until(func() bool { return len(read) > 0 || w.hub.deferred.Load() > 2 })
+	early := len(read) > 0
+	close(held)
+	if w.same((<-read)[:4], "new "); early || w.a.client.Standing(ino).Epoch != epoch {
+		t.Fatalf("read before the log had the change: %v", early)
+	}
+	job.putBack(log, false)
+	w.same(w.a.content(ino), old)
+}
+
+// A mapped page cannot wait for the log during an outage, but its file gets the mark before it.
+func TestPageInAnOutageIsMarked(t *testing.T) {
+	testenv.Declare(t, testenv.Quick, testenv.Files)
+	t.Parallel()
 	w := newWorld(t)
 	w.a.mount()
 	ino, job := w.b.put("/f", strings.Repeat("old ", 1<<18)), w.a.process()
@@ -161,8 +188,16 @@ func TestLogThatDoesNotAnswer(t *testing.T) {
 	job.do("store 0 new")
 	held := make(chan struct{})
 	w.hub.held.Store(&held)
+	w.hub.unrenewed.Store(true)
+	w.until(func() bool { _, retries := w.a.behind.Load(w.a.jobs.of(job.Pid)); return retries })
+	w.hub.unrenewed.Store(false)
+	w.until(func() bool { return w.a.client.Standing(ino).Sure })
 	w.same(w.b.content(ino)[:4], "new ")
+	mark, err := w.b.client.Tag(w.ctx, ino, markName)
 	close(held)
+	if w.ok(err); !slices.Equal(w.b.untold(mark, ino, nil), []ids.Inode{log}) {
+		t.Errorf("the mark is %x", mark)
+	}
 	w.until(func() bool { return strings.Contains(w.b.look(log).Doubt, "/unum/f could not be noted") })
 }
 
