@@ -2,6 +2,7 @@ package volumes
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -189,8 +190,19 @@ type reclaimRequest struct {
 	Flush bool   `cbor:"2,keyasint,omitempty"` // the node first flushes its pending changes
 }
 
+// awaitFirstGossip waits, just after the start, for the storage nodes that have not been heard from. They may have room.
+func (sp *Space) awaitFirstGossip(ctx context.Context) {
+	unheard := func(p placement.Node) bool { return !sp.cfg.Tracker.Alive(p.ID) }
+	for sp.cfg.Tracker.Uptime() < heardWithin {
+		if nodes := sp.cfg.Layout.Map().Table().Nodes; len(nodes) > 0 && !slices.ContainsFunc(nodes, unheard) || !clock.Sleep(ctx, spaceFor) {
+			return
+		}
+	}
+}
+
 // reclaim is client.Config.Reclaim. The answers are newer than gossip, so the result is computed from them.
 func (sp *Space) reclaim(ctx context.Context, v ids.Volume, need uint64, flush bool) uint64 {
+	sp.awaitFirstGossip(ctx)
 	place := sp.cfg.Layout.Map()
 	var mu sync.Mutex
 	var wg sync.WaitGroup
@@ -209,14 +221,19 @@ func (sp *Space) reclaim(ctx context.Context, v ids.Volume, need uint64, flush b
 		})
 	}
 	wg.Wait()
-	disk := sp.disks()
-	return client.Reserve + place.Writable(v, sp.cfg.Blocks.Quorum(v), func(p ids.Node) (uint64, bool) {
+	disk, anyKnown := sp.disks(), false
+	room := place.Writable(v, sp.cfg.Blocks.Quorum(v), func(p ids.Node) (uint64, bool) {
 		free, known := told[p]
 		if !known {
 			free, _, known = disk(p)
 		}
+		anyKnown = anyKnown || known
 		return free - min(free, client.Reserve), known
 	})
+	if !anyKnown { // an outage is no reason for ENOSPC: the caller goes on, and waits for the storage nodes
+		room = need + 1
+	}
+	return client.Reserve + room
 }
 
 func (sp *Space) serveReclaim(ctx context.Context, _ ids.Node, req, _ []byte) (any, []byte, error) {
