@@ -228,6 +228,7 @@ func upCommand(h Hooks, name *string) *cobra.Command {
 	c.Flags().Var(&size, "disk-size", "size of each node's disk; only written data takes up space")
 	c.Flags().Var(&cfg.Patience, "patience", "set the cluster's patience, as unum patience does; with 0, outages cause errors within seconds")
 	c.Flags().StringVar(&cfg.Lend, "lend", "", "make "+workstation+" a workstation that lends itself by this `RULE`, such as idle=30s")
+	c.Flags().BoolVar(&cfg.WeakLink, "weak-link", false, "let clients send their offline volumes' changes in the background from a round trip of "+weakLink)
 	c.Flags().StringVar(&cfg.Resources, "resources", "", "what each node offers to the queue, as a `LIST` such as cpus=8,mem=2GiB,gpu=2")
 	c.Flags().Var(units.DurationFlag(&cfg.Timeout, slowdown.Timeout(defaultTimeout)), "timeout", "give up and clean up after this time")
 	c.Flags().BoolVar(&cfg.PrivateTmp, "private-tmp", false, "give each node its own /tmp, in memory, instead of the host's")

@@ -69,6 +69,7 @@ type Node struct {
 	Resources string // as in Config
 	Disks     string // its setting "disks"
 	Lend      string // its setting "lend"; empty: always
+	WeakLink  bool   // as in Config
 
 	crowded bool // the lab has far more nodes than the host has processors
 }
@@ -122,6 +123,7 @@ type Config struct {
 
 	Resources string // the setting "resources" of every node; empty: detected
 	Lend      string // the setting "lend" of the workstation; empty: always
+	WeakLink  bool   // clients have the setting "weak-link"
 
 	Patience patience.Choice // of the cluster
 }
@@ -274,7 +276,7 @@ func (s *state) info(n *nodeState) Node {
 		Name: n.Name, Kind: n.Kind, Index: n.Index, Addr: n.Addr, DataDir: s.DataDir, KeyCommand: s.KeyCommand, Disks: strings.Join(s.extraDirs(n), ","), Mount: s.Mount,
 		MAC:   macString(s.mac(n.Index)),
 		First: n.Kind == Store && s.founder(n.Site) == n, Fresh: n.Fresh, Resources: s.Resources, Lend: map[string]string{workstation: s.Lend}[n.Name],
-		crowded: s.crowded(),
+		WeakLink: s.WeakLink && n.Kind == Client, crowded: s.crowded(),
 	}
 }
 

@@ -80,6 +80,7 @@ type state struct {
 
 	Resources string `json:",omitempty"` // as in Config
 	Lend      string `json:",omitempty"` // as in Config
+	WeakLink  bool   `json:",omitempty"` // as in Config
 
 	program string // Hooks.Program of the verb at work
 }

@@ -100,7 +100,7 @@ func (l *Lab) build(ctx context.Context, cfg *Config) (*state, error) {
 	}
 	s := &state{
 		Version: plainVersion, Name: cfg.Name, Dir: cfg.Dir, Creator: self, program: cfg.Program,
-		DataDir: cfg.DataDir, Mount: cfg.Mount, DiskSize: cfg.DiskSize, ExtraDisks: cfg.ExtraDisks, KeyCommand: cfg.KeyCommand, Resources: cfg.Resources, Lend: cfg.Lend, Subnet: subnet, Loops: loopsBefore(cfg.Name),
+		DataDir: cfg.DataDir, Mount: cfg.Mount, DiskSize: cfg.DiskSize, ExtraDisks: cfg.ExtraDisks, KeyCommand: cfg.KeyCommand, Resources: cfg.Resources, Lend: cfg.Lend, WeakLink: cfg.WeakLink, Subnet: subnet, Loops: loopsBefore(cfg.Name),
 		PrivateTmp: cfg.PrivateTmp,
 	}
 	if err := s.save(); err != nil {
@@ -184,6 +184,9 @@ func (l *Lab) startDaemon(ctx context.Context, n Node) error {
 	}
 	if n.Lend != "" {
 		argv = append(argv, "--lend", n.Lend)
+	}
+	if n.WeakLink {
+		argv = append(argv, "--weak-link", weakLink)
 	}
 	_, err = l.ask(ctx, n.Name, request{Op: "daemon", Argv: argv, Env: env, Dir: "/", Program: l.hooks.Program, Crowded: n.crowded}, []int{int(null.Fd()), out, out})
 	reached("daemon")
@@ -390,3 +393,6 @@ func (s *state) canBeHealthy() bool {
 	}
 	return len(s.Cuts) == 0 && (2*going > all || all == 0)
 }
+
+// weakLink is that setting under Config.WeakLink. It is slower than any local network.
+const weakLink = "30ms"

@@ -78,7 +78,7 @@ func TestOfflineSyncOfAnotherFile(t *testing.T) {
 func TestOfflineUnsteadyLinks(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Laptop)
 	t.Parallel()
-	c, laptop := harness.UpWithClient(t, 3)
+	c, laptop := harness.UpWithClient(t, 3, "--weak-link")
 	c.OfflineVolume("cold", "echo remote > f")
 	c.OfflineVolume("work", "touch log", laptop)
 	c.Lab("clock", laptop, "-24h")

@@ -12,7 +12,7 @@ func TestOfflineMakeAndMercurial(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Laptop)
 	testenv.Program(t, "hg")
 	t.Parallel()
-	c, laptop := harness.UpWithClient(t, 1)
+	c, laptop := harness.UpWithClient(t, 1, "--weak-link")
 	c.OfflineVolume("work", `echo 0 | tee a b; printf 'old new: a b\n\tcat a b > $@\n' > Makefile; make old; hg init h; cd h; touch 0; hg ci -u a -Am 0`, laptop)
 	c.GoOffline(laptop, "work")
 	c.RunAsAna("n1", "work", "echo C > b")

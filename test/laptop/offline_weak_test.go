@@ -45,7 +45,7 @@ const tryLock = "(flock -n 9 && echo free || echo locked) 9< lock"
 func TestOfflineWeakLinkIsCurrent(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Laptop)
 	t.Parallel()
-	c, laptop := harness.UpWithClient(t, 1)
+	c, laptop := harness.UpWithClient(t, 1, "--weak-link")
 	c.OfflineVolume("work", `mkdir d; cd d; echo 0 | tee edited replaced new0 > ../in; cd ..; printf 'out: in\n\tcp in out\n' > Makefile; git init -q g`, laptop)
 	c.Lab("delay", laptop, "20ms")
 	c.AwaitOffline(laptop, "work", "weak-link")
@@ -61,11 +61,31 @@ func TestOfflineWeakLinkIsCurrent(t *testing.T) {
 	}
 }
 
+// TestLockFilesOnASlowLink takes turns under a lock file, and appends without one, on default settings.
+func TestLockFilesOnASlowLink(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Laptop)
+	t.Parallel()
+	c, laptop := harness.UpWithClient(t, 1)
+	c.OfflineVolume("work", "echo 0 > count; touch log", laptop)
+	c.Lab("delay", laptop, "20ms")
+	script := harness.AsUID(1000, `cd /unum/work; for i in $(seq 12); do until mkdir lock 2>/dev/null; do sleep 0.05; done
+		echo $(($(cat count)+1)) > count; rmdir lock; echo $i >> log; sleep 0.3; done 2>&1`)
+	done := make(chan string)
+	for _, node := range []string{"n1", laptop} {
+		go func() { out, _ := c.Sh(node, script); done <- out }()
+	}
+	if out := <-done + <-done; out != "" {
+		t.Error(out)
+	}
+	c.Must(laptop, "UNUM offline sync")
+	anaSees(c, "n1", "work", "echo * $(cat count; wc -l < log)", "count log 24 24")
+}
+
 // TestOfflineLocks takes locks over a weak link, holds them while it fails and returns, and takes them in a blocked volume.
 func TestOfflineLocks(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Laptop)
 	t.Parallel()
-	c, laptop := harness.UpWithClient(t, 1)
+	c, laptop := harness.UpWithClient(t, 1, "--weak-link")
 	c.OfflineVolume("work", "touch lock busy", laptop)
 	c.Lab("delay", laptop, "20ms")
 	c.AwaitOffline(laptop, "work", "weak-link")

@@ -92,8 +92,7 @@ func Default() Settings {
 		JobOutput: 1 << 30,
 		JobSubnet: jobstate.DefaultSubnet,
 		CacheSize: 10 << 30, // a working set of sources and tools; the cache shrinks when the disk fills
-		// Slower than any local network. From here on, each fsync is a noticeable pause.
-		WeakLink: 30 * time.Millisecond,
+		// No weak-link: changes that are sent in the background keep no lock file or append of another node out.
 		// No suspend-command: a machine sleeps only if its own administrator says how.
 		Power: Power{Wake: "lan"},
 

@@ -56,7 +56,7 @@ labels=owner=ana,place=attic FILE:6
 job-output=1GiB default
 job-subnet=10.213.0.0/16 default
 cache-size=10GiB default
-weak-link=30ms default
+weak-link=0 default
 disks= default
 block-disks=all default
 retire-disks= default
