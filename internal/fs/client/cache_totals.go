@@ -8,6 +8,7 @@ type cacheTotals struct {
 	dirty                                  atomic.Int64
 	storing                                atomic.Int64 // blocks, by flushes
 
+	window  storeWindow
 	bulk    bulkCache
 	syncers recentSyncs
 	order   volumeOrder

@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"sync"
+	"time"
 
 	"github.com/unum-os/unum/internal/base/buffer"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -12,7 +13,7 @@ import (
 )
 
 const (
-	// blocksAtOnce is how many blocks every volume may store concurrently.
+	// blocksAtOnce is how many blocks every volume may store concurrently, unless the link is slow; see storeWindow.
 	blocksAtOnce = 4
 	// nodeBlocksAtOnce is the node's total below which a volume stores more, because the blocks that reach a disk during
 	// one sync share the next. A link and the local disk accept 16.
@@ -21,12 +22,16 @@ const (
 
 // storeSlots limits how many blocks of a volume are stored concurrently, and serves them in order of arrival.
 type storeSlots struct {
-	used  share
-	head  chan struct{} // a semaphore that the next in line holds
-	freed chan struct{}
+	used   share
+	window *storeWindow
+	head   chan struct{} // a semaphore that the next in line holds
+	freed  chan struct{}
 }
 
 func (s *storeSlots) init(cfg *Config) {
+	if s.window = &cfg.totals.window; cfg.distant() { // its blocks travel in pieces that suit its link
+		s.window = &storeWindow{}
+	}
 	s.used.total, s.head, s.freed = &cfg.totals.storing, make(chan struct{}, 1), make(chan struct{}, 1)
 }
 
@@ -37,7 +42,7 @@ func (s *storeSlots) acquire(ctx context.Context) error {
 		return opctx.Err(ctx, stillFlushing)
 	}
 	defer func() { <-s.head }()
-	for s.used.Load() >= blocksAtOnce && s.used.total.Load() >= nodeBlocksAtOnce {
+	for s.exhausted() {
 		select {
 		case <-s.freed:
 		case <-ctx.Done():
@@ -46,6 +51,15 @@ func (s *storeSlots) acquire(ctx context.Context) error {
 	}
 	s.used.Add(1)
 	return nil
+}
+
+// exhausted reports whether the next block must wait. A volume always gets one slot, so its own release ends the wait.
+func (s *storeSlots) exhausted() bool {
+	window, own := s.window.size(), int64(blocksAtOnce)
+	if window < nodeBlocksAtOnce {
+		own = 1
+	}
+	return s.used.Load() >= own && s.used.total.Load() >= window
 }
 
 func (s *storeSlots) release() {
@@ -66,9 +80,25 @@ type bufferPutter interface {
 func (fl *flusher) putter(buf *buffer.Buffer) (put func(context.Context, []byte) (ids.BlockName, error), release func()) {
 	p, ok := fl.cfg.Blocks.(bufferPutter)
 	if !ok {
-		return fl.cfg.Blocks.Put, func() {}
+		return fl.measured(fl.cfg.Blocks.Put), func() {}
 	}
-	return func(ctx context.Context, _ []byte) (ids.BlockName, error) { return p.PutBuffer(ctx, buf) }, buf.Release
+	return fl.measured(func(ctx context.Context, _ []byte) (ids.BlockName, error) { return p.PutBuffer(ctx, buf) }), buf.Release
+}
+
+// measured returns a put that adapts the node's window.
+func (fl *flusher) measured(put func(context.Context, []byte) (ids.BlockName, error)) func(context.Context, []byte) (ids.BlockName, error) {
+	if fl.cfg.distant() {
+		return put
+	}
+	return func(ctx context.Context, data []byte) (ids.BlockName, error) {
+		totals, began := fl.cfg.totals, time.Now()
+		inFlight := totals.storing.Load()
+		name, err := put(ctx, data)
+		if took := time.Since(began); err == nil || took > storeWithin { // a prompt failure says nothing about the link
+			fl.slots.window.record(len(data), max(inFlight, totals.storing.Load()), took)
+		}
+		return name, err
+	}
 }
 
 // upload is the storing of a block ahead of its flush.

@@ -4,8 +4,10 @@ import (
 	"context"
 	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/vfs"
@@ -63,6 +65,30 @@ func TestFlushSharesTheNodesBlocksInFlight(t *testing.T) {
 		w.ok(c.Fsync(t.Context(), vfs.Request{}, e.Attr.Ino, o.Handle, false))
 		if left := c.flusher.cfg.totals.storing.Load(); b.most != want || left != others {
 			t.Errorf("beside %d other blocks: %d at once, want %d; %d are counted afterwards", others, b.most, want, left)
+		}
+	}
+}
+
+// A link is shared by the blocks in flight. The window settles where they arrive in time, and follows the link's speed.
+func TestWindowFollowsTheLink(t *testing.T) {
+	var window storeWindow
+	slots := storeSlots{window: &window}
+	slots.used.total = new(atomic.Int64)
+	for _, link := range []struct {
+		block time.Duration // alone
+		want  int64
+	}{{1700 * time.Millisecond, 1}, {400 * time.Millisecond, 5}, {10 * time.Millisecond, nodeBlocksAtOnce}, {time.Minute, 1}} {
+		var inFlight int64
+		for range nodeBlocksAtOnce {
+			for inFlight = 0; !slots.exhausted(); inFlight++ {
+				slots.used.Add(1)
+			}
+			slots.used.Add(-inFlight)
+			window.record(ids.MaxBlock, inFlight, time.Duration(inFlight)*link.block)
+			window.record(4096, 1, time.Millisecond)
+		}
+		if inFlight != link.want {
+			t.Errorf("with %v for a block, %d are in flight, want %d", link.block, inFlight, link.want)
 		}
 	}
 }

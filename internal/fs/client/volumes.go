@@ -53,6 +53,7 @@ func NewTree(cfg Config, find func(ctx context.Context, v ids.Volume) error) *Tr
 	}
 	cfg.renewer = session.NewRenewer(cfg.Peers)
 	cfg.totals = &cacheTotals{}
+	cfg.totals.window.set(firstWindow)
 	t := &Tree{cfg: cfg, find: find, count: newCounts(), active: map[*Client]context.CancelFunc{}}
 	cfg.authors.Restore(lastLoss(cfg.Memory, cfg.Remote), t.restore)
 	t.restoreOrder()

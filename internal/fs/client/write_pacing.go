@@ -58,7 +58,8 @@ func (r *recentSyncs) besides(ino ids.Inode) bool {
 // An empty batch takes any write.
 func (fw *fileWriter) overfills(ino ids.Inode, others, more int64) bool {
 	used := fw.backlog.uncut.Load() + others
-	return used > 0 && used+more > syncedBatch && !fw.flusher.manual.Load() && fw.cfg.totals.syncers.besides(ino)
+	most := min(syncedBatch, fw.flusher.slots.window.size()*ids.MaxBlock) // less on a slow link
+	return used > 0 && used+more > most && !fw.flusher.manual.Load() && fw.cfg.totals.syncers.besides(ino)
 }
 
 // paced attempts a write of n bytes until the batch has room for it. attempt calls admit under in.mu, before it changes
