@@ -3,6 +3,7 @@ package notice
 import (
 	"context"
 	"log/slog"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/unum-os/unum/internal/base/backoff"
 	"github.com/unum-os/unum/internal/base/clock"
@@ -27,6 +29,8 @@ const (
 	longestRetry = 30 * time.Second
 	// maxOutgoing bounds the notices that wait in Tell. Further ones are dropped.
 	maxOutgoing = 16
+	// postponeFor is how long as many more wait for free space.
+	postponeFor = 24 * time.Hour
 )
 
 // Terminals shows the notices of the users who are logged in on this machine.
@@ -103,21 +107,47 @@ func (d *Terminals) as(uid uint32, f func(api.NoticesClient) error) {
 }
 
 func (d *Terminals) sendOutgoing(ctx context.Context) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	postponed := make(chan struct{}, maxOutgoing)
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case o := <-d.outgoing:
-			d.as(o.uid, func(c api.NoticesClient) error {
-				for retry := backoff.New(pollEvery, longestRetry); ; {
-					_, err := c.Send(ctx, &api.SendNoticeRequest{Text: []byte(o.text)})
-					if !errs.Has(err, errs.Unavailable) || !retry.Wait(ctx) {
-						return err
-					}
-				}
-			})
+			if !d.send(ctx, o, errs.Unavailable) {
+				continue
+			}
+			// Notices are stored in the shared file system, and this one may be about its full disks.
+			if present := d.present.Load(); present != nil {
+				host, _ := os.Hostname() // it is only a heading
+				show((*present)[o.uid], []*api.Notice{{Sender: "unum", Node: host, Time: timestamppb.Now(), Text: o.text}})
+			}
+			select {
+			case postponed <- struct{}{}:
+				wg.Go(func() {
+					ctx, cancel := context.WithTimeout(ctx, postponeFor)
+					defer cancel()
+					d.send(ctx, o, errs.Unavailable, errs.NoSpace)
+					<-postponed
+				})
+			default:
+			}
 		}
 	}
+}
+
+// send stores a notice, and tries again after errors of the given classes. It reports whether it has found no space.
+func (d *Terminals) send(ctx context.Context, o outgoing, again ...errs.Class) (full bool) {
+	d.as(o.uid, func(c api.NoticesClient) error {
+		for retry := backoff.New(pollEvery, longestRetry); ; {
+			_, err := c.Send(ctx, &api.SendNoticeRequest{Text: []byte(o.text)})
+			if full = errs.Has(err, errs.NoSpace); err == nil || !slices.Contains(again, errs.ClassOf(err)) || !retry.Wait(ctx) {
+				return err
+			}
+		}
+	})
+	return full
 }
 
 // serve shows a user's notices until ctx ends.

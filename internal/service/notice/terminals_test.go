@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
@@ -81,4 +82,40 @@ func TestFailedMark(t *testing.T) {
 	if strings.Count(shown, "> ") != 3 || !strings.Contains(shown, "> other") || !slices.Equal(c.marks, []uint64{1, 1, 2, 2}) {
 		t.Errorf("shown %q, marked %v", shown, c.marks)
 	}
+}
+
+// fullDisks refuses the notice "first" until it has stored another.
+type fullDisks struct {
+	api.NoticesClient
+	stored chan string
+}
+
+func (f fullDisks) Send(_ context.Context, req *api.SendNoticeRequest, _ ...grpc.CallOption) (*api.SendNoticeResponse, error) {
+	if string(req.Text) == "first" && len(f.stored) == 0 {
+		return nil, errs.NoSpace.Err()
+	}
+	f.stored <- string(req.Text)
+	return &api.SendNoticeResponse{}, nil
+}
+
+// A notice that finds no space is sent later, and holds up no other meanwhile.
+func TestNoticeWaitsForSpace(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disks := fullDisks{stored: make(chan string, 3)}
+		d := NewTerminals(slog.New(slog.DiscardHandler), ttys.Registry{}, func(uint32) (*api.Client, error) {
+			c, err := api.Over(nil)
+			if err == nil {
+				c.Notices = disks
+			}
+			return c, err
+		})
+		go d.sendOutgoing(t.Context())
+		d.Tell(1, "first")
+		time.Sleep(time.Hour)
+		d.Tell(2, "second")
+		time.Sleep(2 * longestRetry)
+		if len(disks.stored) != 2 || <-disks.stored != "second" {
+			t.Error("the notices are not both stored")
+		}
+	})
 }
