@@ -104,7 +104,7 @@ func (s *state) freeze(n *nodeState) error {
 		if err := s.signalAll(n, unix.SIGSTOP); err != nil {
 			return err
 		}
-		going := slices.IndexFunc(append(cgroupPids(dirs), n.Proc.Pid), func(pid int) bool { return len(threads(pid)) > 0 })
+		going := slices.IndexFunc(append(cgroupPids(dirs), n.Proc.Pid), func(pid int) bool { return !isSyncHelper(pid) && len(threads(pid)) > 0 })
 		if going < 0 {
 			return nil
 		}

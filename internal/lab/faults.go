@@ -51,8 +51,23 @@ func (l *Lab) Pause(ctx context.Context, node string, daemonOnly bool) error {
 			s.Paused = map[string]string{}
 		}
 		s.Paused[node] = what
-		return nil
+		return s.relieveSync(n)
 	})
+}
+
+// relieveSync keeps sync on this machine from waiting for n's stopped daemon, which starts another helper when it goes on.
+func (s *state) relieveSync(n *nodeState) error {
+	dirs, err := cgroupDirs(s.Name, n.Name)
+	for _, pid := range cgroupPids(dirs) {
+		if isSyncHelper(pid) {
+			_ = unix.Kill(pid, fusefs.SyncRelief) // it may have ended
+		}
+	}
+	return err
+}
+
+func isSyncHelper(pid int) bool {
+	return slices.Equal(procinfo.StatusOf(pid).Words("Name"), []string{fusefs.SyncHelper})
 }
 
 // Resume lets what Pause stopped go on.
@@ -87,8 +102,8 @@ func (s *state) signalAll(n *nodeState, sig unix.Signal) error {
 	for again := true; again; {
 		again = false
 		for _, pid := range cgroupPids(dirs) {
-			if slices.Equal(procinfo.StatusOf(pid).Words("Name"), []string{fusefs.SyncHelper}) {
-				continue // it ends itself, so that sync on this machine does not wait for the stopped daemon
+			if isSyncHelper(pid) {
+				continue // see relieveSync
 			}
 			if !done[pid] {
 				done[pid], again = true, true

@@ -149,7 +149,7 @@ func TestNextProcessDoesNotFoldHoles(t *testing.T) {
 	a, b := w.first(2), w.tree(3)
 	ino, fh := w.written(a, strings.Repeat("x", 3000))
 	hole := func(l *life) error {
-		return l.Fallocate(w.ctx, l.memory.Resend(7), ino, fh, 0, 2000, 3)
+		return l.Fallocate(w.ctx, resentRequest(l.memory, 7), ino, fh, 0, 2000, 3)
 	}
 	free := sync.OnceFunc(w.hold())
 	go hole(a)

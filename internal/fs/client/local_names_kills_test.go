@@ -177,11 +177,11 @@ func TestNextProcessAsksTheSame(t *testing.T) {
 	root.contended = clock.Now().Add(time.Hour) // several nodes were changing it
 	root.mu.Unlock()
 	a.port.last.Store(true)
-	go a.Rmdir(w.ctx, a.memory.Resend(7), ids.RootInode, "x")
+	go a.Rmdir(w.ctx, resentRequest(a.memory, 7), ids.RootInode, "x")
 	w.until(a.port.dead.Load)
 	next := w.begin(2, w.kill(a))
 	w.until(next.Ready)
-	if err := next.Rmdir(w.ctx, next.memory.Resend(7), ids.RootInode, "x"); err != nil {
+	if err := next.Rmdir(w.ctx, resentRequest(next.memory, 7), ids.RootInode, "x"); err != nil {
 		t.Errorf("it was removed, and the program hears %v", err)
 	}
 }
@@ -194,7 +194,7 @@ func TestLostThenKilledAgain(t *testing.T) {
 	ino, fh := w.written(a, "x")
 	a.Release(ino, fh, 0, false)
 	a.port.refuse.Store(true)
-	w.ok(a.Unlink(w.ctx, a.memory.Resend(7), ids.RootInode, "f"))
+	w.ok(a.Unlink(w.ctx, resentRequest(a.memory, 7), ids.RootInode, "f"))
 	next := w.born(2, w.kill(a))
 	next.port.refuse.Store(true)
 	next.SetKernel(kern{func(ids.Inode) {}})
@@ -204,7 +204,7 @@ func TestLostThenKilledAgain(t *testing.T) {
 	w.until(next.Ready)
 	third := w.begin(2, w.kill(next))
 	w.until(third.Ready)
-	err := third.Unlink(w.ctx, third.memory.Resend(7), ids.RootInode, "f")
+	err := third.Unlink(w.ctx, resentRequest(third.memory, 7), ids.RootInode, "f")
 	w.ok(third.Settle(w.ctx))
 	if _, err2 := w.st.Lookup(ids.RootInode, "f"); err == nil && err2 == nil {
 		t.Error("the program hears that f is removed, and it is there")
@@ -215,14 +215,14 @@ func TestLostThenKilledAgain(t *testing.T) {
 func TestExclusiveForOne(t *testing.T) {
 	w := newWoods(t)
 	a := w.first(2)
-	e1, _, err := a.Create(w.ctx, a.memory.Resend(7), ids.RootInode, "lock", 0o644, syscall.O_RDWR|syscall.O_EXCL)
+	e1, _, err := a.Create(w.ctx, resentRequest(a.memory, 7), ids.RootInode, "lock", 0o644, syscall.O_RDWR|syscall.O_EXCL)
 	w.ok(err)
 	w.ok(a.Unlink(w.ctx, who, ids.RootInode, "lock")) // a stale one, thinks the second
 	e2, _, err := a.Create(w.ctx, who, ids.RootInode, "lock", 0o644, syscall.O_RDWR|syscall.O_EXCL)
 	w.ok(err)
 	next := w.begin(2, w.kill(a))
 	w.until(next.Ready)
-	e, _, err := next.Create(w.ctx, next.memory.Resend(7), ids.RootInode, "lock", 0o644, syscall.O_RDWR|syscall.O_EXCL)
+	e, _, err := next.Create(w.ctx, resentRequest(next.memory, 7), ids.RootInode, "lock", 0o644, syscall.O_RDWR|syscall.O_EXCL)
 	if err == nil && e.Attr.Ino == e2.Attr.Ino {
 		t.Errorf("both have made inode %d (the first was %d)", e.Attr.Ino, e1.Attr.Ino)
 	} else {

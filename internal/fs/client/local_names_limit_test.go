@@ -326,7 +326,7 @@ func killedAmongCreates(t *testing.T, seed uint64) {
 			close(waits)
 		case 1:
 			asked = uint64(1 + kill)
-			_, err := create(ctx, l.memory.Resend(asked))
+			_, err := create(ctx, resentRequest(l.memory, asked))
 			w.ok(err)
 			close(waits)
 		case 2:
@@ -346,7 +346,7 @@ func killedAmongCreates(t *testing.T, seed uint64) {
 				more(1)
 			}
 			asked = uint64(1 + kill)
-			req := l.memory.Resend(asked)
+			req := resentRequest(l.memory, asked)
 			go func() {
 				defer close(waits)
 				if _, err := create(ctx, req); err == nil {
@@ -363,7 +363,7 @@ func killedAmongCreates(t *testing.T, seed uint64) {
 			}
 		}(l.emptied)
 		if asked != 0 { // the kernel asks the next one
-			ino, err := create(w.ctx, l.memory.Resend(asked))
+			ino, err := create(w.ctx, resentRequest(l.memory, asked))
 			w.ok(err)
 			told = append(told, ino)
 		}

@@ -295,8 +295,8 @@ func TestNextProcessMakesNoHoleTwice(t *testing.T) {
 	ino, fh := w.written(a, "data")
 	fallocate := func(l *life) {
 		t.Helper()
-		w.ok(l.Fallocate(w.ctx, l.memory.Resend(7), ino, fh, 0, 4, punchHole|keepSize))
-		w.ok(l.Fallocate(w.ctx, l.memory.Resend(8), ino, fh, 0, 10, 0))
+		w.ok(l.Fallocate(w.ctx, resentRequest(l.memory, 7), ino, fh, 0, 4, punchHole|keepSize))
+		w.ok(l.Fallocate(w.ctx, resentRequest(l.memory, 8), ino, fh, 0, 10, 0))
 	}
 	fallocate(a)
 	next := w.begin(2, w.kill(a))
@@ -319,7 +319,7 @@ func TestNextProcessForgetsAnswers(t *testing.T) {
 	a := w.first(2)
 	id := a.root.sess.ID()
 	left := w.kill(a)
-	left.Resend(77).Record(session.Sent{Seq: 1, Ops: 1, Session: id}.Progress())
+	resentRequest(left, 77).Record(session.Sent{Seq: 1, Ops: 1, Session: id}.Progress())
 	next := w.born(2, left)
 	if next.root.sess.InFlight() != 1 {
 		t.Fatal("what was sent is not known")
@@ -415,12 +415,12 @@ func TestNextProcessHasNames(t *testing.T) {
 	a.port.refuse.Store(true)
 	asked := func(l *life) {
 		t.Helper()
-		_, _, err := l.Create(w.ctx, l.memory.Resend(7), root, "asked", 0o644, syscall.O_RDWR|syscall.O_EXCL)
+		_, _, err := l.Create(w.ctx, resentRequest(l.memory, 7), root, "asked", 0o644, syscall.O_RDWR|syscall.O_EXCL)
 		w.ok(err)
-		_, err = l.Mkdir(w.ctx, l.memory.Resend(8), root, "dir", 0o755)
+		_, err = l.Mkdir(w.ctx, resentRequest(l.memory, 8), root, "dir", 0o755)
 		w.ok(err)
-		w.ok(l.Rename(w.ctx, l.memory.Resend(9), d.Attr.Ino, "0", root, "zero", 0))
-		w.ok(l.Unlink(w.ctx, l.memory.Resend(10), d.Attr.Ino, "1"))
+		w.ok(l.Rename(w.ctx, resentRequest(l.memory, 9), d.Attr.Ino, "0", root, "zero", 0))
+		w.ok(l.Unlink(w.ctx, resentRequest(l.memory, 10), d.Attr.Ino, "1"))
 	}
 	asked(a)
 	next := w.begin(2, w.kill(a))
@@ -465,4 +465,10 @@ func TestNextProcessReleasesUnmentionedFlock(t *testing.T) {
 	}
 	a.Release(ino, o.Handle, 0, false)
 	w.until(func() bool { return b.SetLock(w.ctx, who, ino, other.Handle, lock, false) == nil })
+}
+
+// resentRequest returns a request that the kernel has delivered again, and that is never answered.
+func resentRequest(m *fusefs.Memory, unique uint64) vfs.Request {
+	req, _ := m.Request(unique, true)
+	return req
 }

@@ -80,8 +80,14 @@ var fuseDevice = unix.Mkdev(10, 229)
 // first call of main. If the serving process dies and no other takes the mount over, the guard
 // calls each of orphaned with the directory before it ends the connection.
 func GuardMain(orphaned ...func(dir string)) {
-	if server, err := strconv.Atoi(os.Getenv(syncEnv)); err == nil {
-		if err := keepPageDirty(server); err != nil {
+	if v, ok := os.LookupEnv(syncEnv); ok {
+		var server int
+		var keep time.Duration
+		_, err := fmt.Sscan(v, &server, &keep)
+		if err == nil {
+			err = keepPageDirty(server, keep)
+		}
+		if err != nil {
 			fmt.Print(err)
 			os.Exit(1)
 		}
@@ -155,26 +161,28 @@ func outlive(pid int, keep time.Duration) {
 	if err := unix.Fstat(guardFuse, &st); err != nil || st.Rdev != fuseDevice {
 		return // there is none: the number is another file's, or no file's
 	}
-	word := func(i int64) uint64 {
-		var b [8]byte
-		_, _ = unix.Pread(guardMemory, b[:], i*8) // 0 is the default
-		return binary.NativeEndian.Uint64(b[:])
-	}
-	keep = max(keep, time.Duration(word(headPatience)))
+	keep = max(keep, time.Duration(keptWord(headPatience)))
 	t := time.NewTicker(guardBeat)
 	defer t.Stop()
 	start := clock.Now()
-	r := rescue{pid: pid, keeps: word(headInbox) != 0, began: start, progressed: start}
+	r := rescue{pid: pid, keeps: keptWord(headInbox) != 0, began: start, progressed: start}
 	for ; ; <-t.C {
 		gone, since := departed(pid), clock.Now().Sub(start)
 		stuck := !gone && since > 2*guardBeat && inMount(pid)
 		if since > keep || stuck && r.stuckFor() > 2*dyingFor {
 			return
 		}
-		if stuck || !gone && since > 2*guardBeat && word(headReplays) > 0 { // a replay may wait for a lock outside FUSE's code
+		if stuck || !gone && since > 2*guardBeat && keptWord(headReplays) > 0 { // a replay may wait for a lock outside FUSE's code
 			r.run()
 		}
 	}
+}
+
+// keptWord returns a word of the head of the Memory at guardMemory.
+func keptWord(i int) uint64 {
+	var b [8]byte
+	_, _ = unix.Pread(guardMemory, b[:], int64(i)*8) // 0 is the default
+	return binary.NativeEndian.Uint64(b[:])
 }
 
 // departed reports whether all threads of the serving process have ended. A process that has replaced itself with the
@@ -314,6 +322,7 @@ func Inherit(dir, owner string, log *slog.Logger) (*Keep, error) {
 			}
 			log.Warn("the mount of an earlier process cannot be taken over", "dir", dir, "err", errors.Join(err, k.guard.end(), unix.Close(k.fuse), k.Memory.Close()))
 		}
+		relieveHelpers(orphanedHelpers(minor)) // nothing is left to flush
 		if len(left) > 0 {
 			if err := AbortConnection(minor); err != nil {
 				log.Warn("connection not aborted", "dir", dir, "err", err)
@@ -341,7 +350,10 @@ func (k *Keep) Close() error {
 }
 
 // guards lists the guards of a connection whose serving processes have ended.
-func guards(minor uint32) (pids []int) {
+func guards(minor uint32) []int { return orphans(guardName, minor) }
+
+// orphans lists the guards or the helpers of a connection, by their name, whose serving processes have ended.
+func orphans(name string, minor uint32) (pids []int) {
 	all, err := procinfo.Pids()
 	if err != nil {
 		return nil
@@ -363,7 +375,7 @@ func guards(minor uint32) (pids []int) {
 			continue
 		}
 		f := procinfo.Cmdline(pid)
-		if len(f) < 3 || f[0] != guardName || f[1] != fmt.Sprint(minor) {
+		if len(f) < 3 || f[0] != name || f[1] != fmt.Sprint(minor) {
 			continue
 		}
 		// Anybody can call himself so, also who is root in a container; and who runs a

@@ -86,7 +86,6 @@ func (m *Mount) HandOver(limit time.Duration, unflushed bool, flush func(context
 // Leave is called before this process ends without unmounting. If nobody takes the mount
 // over within KeepFor or the patience, it is gone then.
 func (m *Mount) Leave() error {
-	m.PauseSync()
 	told := make(chan error, 1)
 	select {
 	case m.leaving <- told:

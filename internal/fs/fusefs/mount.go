@@ -51,10 +51,8 @@ type Mount struct {
 	replays replays
 	padding paddingGuard
 	futexes futexWaker
+	syncs   syncListener
 	used    notify.Signal
-
-	hearsSync  atomic.Bool // the loop device exists
-	syncPauses chan syncPause
 
 	absence   absenceTrial
 	explained atomic.Int64 // clock.Instant at which an EIO was logged last
@@ -96,7 +94,7 @@ func New(cfg Config) *Mount {
 		padding:  paddingGuard{files: map[ids.Inode]*paddedFile{}},
 		absence:  absenceTrial{done: make(chan struct{})},
 	}
-	m.syncPauses = make(chan syncPause)
+	m.syncs.m, m.syncs.pauses = m, make(chan syncPause)
 	m.replays.init()
 	m.writeBacks = writeBackTable{running: map[*writeBack]struct{}{}, markers: map[uint64]chan struct{}{}, saved: map[ids.Inode]chan struct{}{},
 		lastMarker: uint64(clock.Now())} // beyond the markers of earlier processes
@@ -188,7 +186,7 @@ func (m *Mount) Run(ctx context.Context) error {
 		m.probing.Store(false)
 	}
 	if m.cfg.Sync != nil {
-		m.hearSync()
+		m.syncs.start()
 	}
 	if inherited { // the previous process may have owed them
 		m.scheduleWake(anyFile)

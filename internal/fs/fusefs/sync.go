@@ -5,10 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"os/exec"
+	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -17,6 +20,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/backoff"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/sys/loop"
 )
 
 // The kernel does not tell a FUSE mount about sync(2), but sync writes the dirty pages of block devices, and waits for them. A
@@ -38,39 +42,56 @@ const (
 	helperAgainMost = 10 * time.Minute
 )
 
-// hearSync makes sync(2) call Config.Sync until the mount ends. It returns when the first attempt has succeeded or failed.
-func (m *Mount) hearSync() {
+// syncListener keeps a loop device for a mount, through which sync(2) calls flush.
+type syncListener struct {
+	m      *Mount
+	hears  atomic.Bool // the device exists
+	pauses chan syncPause
+}
+
+// start listens until the mount ends. It returns when the first attempt has succeeded or failed.
+func (l *syncListener) start() {
+	earlier := orphanedHelpers(l.m.minor) // before this process has a helper of its own
 	tried := make(chan struct{})
-	m.workers.Go(func() {
-		first := tried
-		for pauses := backoff.New(helperAgain, helperAgainMost); m.ctx.Err() == nil; pauses.Wait(m.ctx) {
-			d, err := startSyncDevice(m.syncAll)
-			m.hearsSync.Store(err == nil)
-			if first != nil {
-				if err != nil {
-					m.log.Warn("sync without a file name does not flush the mount", "dir", m.cfg.Dir, "err", err)
-				}
-				close(first)
-				first = nil
-			}
-			if err != nil {
-				continue
-			}
-			pauses.Reset()
-			select {
-			case <-d.served:
-			case paused := <-m.syncPauses:
-				d.close()
-				m.hearsSync.Store(false)
-				close(paused.begun)
-				paused.await(m.ctx)
-				continue
-			case <-m.ctx.Done():
-			}
-			d.close()
-		}
-	})
+	l.m.workers.Go(func() { l.listen(tried) })
 	<-tried
+	if len(earlier) > 0 { // a sync may be waiting at their devices, and a later one finds the new device
+		l.m.workers.Go(func() {
+			l.flush()
+			relieveHelpers(earlier)
+		})
+	}
+}
+
+func (l *syncListener) listen(tried chan struct{}) {
+	m := l.m
+	for pauses := backoff.New(helperAgain, helperAgainMost); m.ctx.Err() == nil; pauses.Wait(m.ctx) {
+		d, err := startSyncDevice(m.minor, m.memory(), l.flush)
+		l.hears.Store(err == nil)
+		if tried != nil {
+			if err != nil {
+				m.log.Warn("sync without a file name does not flush the mount", "dir", m.cfg.Dir, "err", err)
+			}
+			close(tried)
+			tried = nil
+		}
+		if err != nil {
+			continue
+		}
+		pauses.Reset()
+		select {
+		case <-d.served:
+		case <-d.ended:
+		case paused := <-l.pauses:
+			d.close()
+			l.hears.Store(false)
+			close(paused.begun)
+			paused.await(m.ctx)
+			continue
+		case <-m.ctx.Done():
+		}
+		d.close()
+	}
 }
 
 // syncPause is a time without the device.
@@ -84,13 +105,13 @@ func (p syncPause) await(ctx context.Context) {
 	}
 }
 
-// PauseSync removes the loop device until resume is called, or for a minute. It precedes a freeze or the end of this process, which
+// PauseSync removes the loop device until resume is called, or for a minute. It precedes a freeze of this process, which
 // could then not answer the page's write. It waits for at most a second.
 func (m *Mount) PauseSync() (resume func()) {
 	p, late := syncPause{make(chan struct{}), make(chan struct{})}, time.After(time.Second)
-	if m.hearsSync.Load() {
+	if m.syncs.hears.Load() {
 		select {
-		case m.syncPauses <- p:
+		case m.syncs.pauses <- p:
 			select {
 			case <-p.begun:
 			case <-late:
@@ -101,14 +122,16 @@ func (m *Mount) PauseSync() (resume func()) {
 	return sync.OnceFunc(func() { close(p.over) })
 }
 
-// syncAll does the work of sync(2), which has only queued the dirty pages of mappings.
-func (m *Mount) syncAll() {
+// flush does the work of sync(2), which has only queued the dirty pages of mappings.
+func (l *syncListener) flush() {
+	m := l.m
 	if m.Ending() || m.ctx.Err() != nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(m.ctx, queuedPagesLimit)
 	defer cancel()
-	if err := errors.Join(m.awaitQueuedPages(ctx), m.cfg.Sync(m.ctx)); err != nil && m.ctx.Err() == nil {
+	saved := slices.Collect(maps.Values(m.writeBacks.saved))
+	if err := errors.Join(m.awaitAll(ctx, saved...), m.awaitQueuedPages(ctx), m.cfg.Sync(m.ctx)); err != nil && m.ctx.Err() == nil {
 		m.log.Warn("sync has not flushed all changes", "dir", m.cfg.Dir, "err", err)
 	}
 }
@@ -118,11 +141,13 @@ type syncDevice struct {
 	fuse     *os.File // the private connection
 	helper   *exec.Cmd
 	ask, ack *os.File // a byte on one pipe asks the helper to dirty the page, and a byte on the other confirms that
-	served   chan struct{}
+	served   chan struct{} // closed when the connection has ended
+	ended    chan struct{} // closed when the helper has
 }
 
-// startSyncDevice returns when the page is dirty. flush is called for each of its writes.
-func startSyncDevice(flush func()) (_ *syncDevice, err error) {
+// startSyncDevice returns when the page is dirty. flush is called for each of its writes. If the mount with the number
+// minor has a Memory, the device outlives this process.
+func startSyncDevice(minor uint32, memory *Memory, flush func()) (_ *syncDevice, err error) {
 	fd, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return nil, errs.Wrap(err, "open", "/dev/fuse")
@@ -131,8 +156,8 @@ func startSyncDevice(flush func()) (_ *syncDevice, err error) {
 	if err != nil {
 		return nil, errors.Join(errs.Wrap(err, "mount", SyncHelper), unix.Close(fd))
 	}
-	d := &syncDevice{fuse: os.NewFile(uintptr(fd), "/dev/fuse"), served: make(chan struct{})}
-	if err := d.startHelper(os.NewFile(uintptr(mount), SyncHelper)); err != nil {
+	d := &syncDevice{fuse: os.NewFile(uintptr(fd), "/dev/fuse"), served: make(chan struct{}), ended: make(chan struct{})}
+	if err := d.startHelper(fd, mount, minor, memory); err != nil {
 		return nil, errors.Join(err, d.fuse.Close())
 	}
 	go d.serve(flush)
@@ -143,19 +168,39 @@ func startSyncDevice(flush func()) (_ *syncDevice, err error) {
 	return d, nil
 }
 
-// startHelper passes the mount to a new helper, and closes it.
-func (d *syncDevice) startHelper(mount *os.File) error {
-	defer mount.Close()
-	var st unix.Statx_t
-	if err := unix.Statx(int(mount.Fd()), "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, 0, &st); err != nil {
+// startHelper passes the private connection and its mount to a new helper, and closes the mount.
+func (d *syncDevice) startHelper(conn, mount int, minor uint32, memory *Memory) (err error) {
+	defer unix.Close(mount)
+	private, err := minorOf(mount, "")
+	if err != nil {
 		return errs.Wrap(err, "stat", SyncHelper)
 	}
-	fd, err := openAbort(st.Dev_minor)
-	if err != nil {
-		return errs.Wrap(err, "open the abort file of", SyncHelper)
+	files := make([]*os.File, helperAbort+1)
+	defer func() {
+		for _, f := range files {
+			f.Close()
+		}
+	}()
+	pass := func(as int) func(int, error) {
+		return func(fd int, failure error) {
+			if err = errors.Join(err, failure); failure == nil {
+				files[as] = os.NewFile(uintptr(fd), SyncHelper)
+			}
+		}
 	}
-	abort := os.NewFile(uintptr(fd), "abort")
-	defer abort.Close()
+	dup := func(fd int) (int, error) { return unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 3) }
+	pass(helperMount)(dup(mount))
+	pass(helperFuse)(dup(conn))
+	pass(helperAbort)(openAbort(private))
+	var keep time.Duration
+	if memory != nil {
+		keep = keepFor
+		pass(guardAbort)(openAbort(minor))
+		pass(guardMemory)(dup(memory.fd))
+	}
+	if err != nil {
+		return errs.Wrap(err, "start", SyncHelper)
+	}
 	asked, ask, err := os.Pipe()
 	if err != nil {
 		return err
@@ -167,11 +212,16 @@ func (d *syncDevice) startHelper(mount *os.File) error {
 	}
 	defer acks.Close()
 	d.ask, d.ack = ask, ack
-	d.helper = &exec.Cmd{Path: "/proc/self/exe", Args: []string{SyncHelper}, Env: []string{fmt.Sprint(syncEnv, "=", os.Getpid())}, Dir: "/",
-		Stdin: asked, Stdout: acks, ExtraFiles: []*os.File{abort, mount}, SysProcAttr: &syscall.SysProcAttr{Setsid: true}}
+	d.helper = &exec.Cmd{Path: "/proc/self/exe", Args: []string{SyncHelper, fmt.Sprint(minor), fmt.Sprint(os.Getpid())},
+		Env: []string{fmt.Sprintf("%s=%d %d", syncEnv, os.Getpid(), keep)}, Dir: "/",
+		Stdin: asked, Stdout: acks, ExtraFiles: files[guardAbort:], SysProcAttr: &syscall.SysProcAttr{Setsid: true}}
 	if err := d.helper.Start(); err != nil {
 		return errors.Join(err, ask.Close(), ack.Close())
 	}
+	go func() {
+		defer close(d.ended)
+		_ = d.helper.Wait() // its errors come through the pipe
+	}()
 	return nil
 }
 
@@ -191,9 +241,19 @@ func (d *syncDevice) awaitDirty() error {
 // serve answers the requests for the device's file until the connection ends.
 func (d *syncDevice) serve(flush func()) {
 	defer close(d.served)
+	serveSyncFile(d.fuse, func() {
+		// The page is dirtied first, so that a sync that begins during the flush causes another.
+		if _, err := d.ask.Write([]byte{helperDirty}); err == nil && d.awaitDirty() == nil {
+			flush()
+		}
+	})
+}
+
+// serveSyncFile answers requests until the connection ends. It calls written before it answers a write.
+func serveSyncFile(conn io.ReadWriter, written func()) {
 	in, out := make([]byte, 4*syncPage), make([]byte, 2*syncPage)
 	for {
-		n, err := d.fuse.Read(in)
+		n, err := conn.Read(in)
 		if err != nil {
 			return
 		}
@@ -211,26 +271,56 @@ func (d *syncDevice) serve(flush func()) {
 			replyBody[fuse.OpenOut](out, &size).OpenFlags = fuse.FOPEN_DIRECT_IO
 		case opRead: // the file is all zeros, which the loop device supplies after a short read
 		case opWrite:
-			// The page is dirtied first, so that a sync that begins during the flush causes another.
-			if _, err := d.ask.Write([]byte{0}); err == nil && d.awaitDirty() == nil {
-				flush()
-			}
+			written()
 			q, _ := overlay[fuse.WriteIn](in)
 			replyBody[fuse.WriteOut](out, &size).Size = q.Size
 		default:
 			status = fuse.ENOSYS
 		}
-		_, _ = d.fuse.Write(out[:finishReply(out, h, size, status)]) // fails if the caller or the connection is gone
+		_, _ = conn.Write(out[:finishReply(out, h, size, status)]) // fails if the caller or the connection is gone
 	}
 }
 
 // close ends the helper, whose last write is still answered, and then the connection.
 func (d *syncDevice) close() {
+	_, _ = d.ask.Write([]byte{helperEnd}) // fails if it has ended
 	d.ask.Close()
 	late := time.AfterFunc(redirtyLimit, func() { d.fuse.Close(); _ = d.helper.Process.Kill() })
-	_ = d.helper.Wait() // its errors have come through the pipe
+	<-d.ended
 	late.Stop()
 	d.ack.Close()
 	d.fuse.Close()
 	<-d.served
+}
+
+// orphanedHelpers returns the helpers that earlier processes have started for the mount with a number.
+func orphanedHelpers(minor uint32) (helpers []*os.Process) {
+	for _, pid := range orphans(SyncHelper, minor) {
+		if p, err := os.FindProcess(pid); err == nil {
+			helpers = append(helpers, p)
+		}
+	}
+	return helpers
+}
+
+// relieveHelpers makes helpers answer the sync that waits for them, and end.
+func relieveHelpers(helpers []*os.Process) {
+	for _, p := range helpers {
+		_ = p.Signal(SyncRelief) // fails if it has ended
+		_ = p.Release()
+	}
+}
+
+// CheckSync returns why sync(2) cannot reach a mount on this machine, or nil. It needs root.
+func CheckSync() error {
+	fd, err := unix.MemfdCreate(SyncHelper, unix.MFD_CLOEXEC)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(fd)
+	dev, err := loop.Attach(fmt.Sprint("/proc/self/fd/", fd))
+	if err != nil {
+		return err
+	}
+	return dev.Close()
 }

@@ -126,15 +126,19 @@ func (d *doomed) awaitLine() {
 }
 
 // replace kills the server, and serves its mount with a tree until the test ends.
-func (d *doomed) replace(tree vfs.Tree) *Mount {
+func (d *doomed) replace(tree vfs.Tree, adjust ...func(*Config)) *Mount {
 	t := d.t
-	must(t, d.cmd.Process.Kill())
+	_ = d.cmd.Process.Kill() // the test may have done so
 	wait(t, "end of the killed server", d.ended)
 	k, err := Inherit(d.dir, "us", slog.New(slog.NewTextHandler(t.Output(), nil)))
 	if err != nil || !k.Inherited() {
 		t.Fatalf("nothing to take over: %v", err)
 	}
-	m := New(Config{Dir: d.dir, Tree: tree, Guard: true, Keep: k})
+	cfg := Config{Dir: d.dir, Tree: tree, Guard: true, Keep: k}
+	for _, f := range adjust {
+		f(&cfg)
+	}
+	m := New(cfg)
 	ctx, stop := context.WithCancel(context.Background())
 	ran := make(chan error, 1)
 	go func() { ran <- m.Run(ctx) }()

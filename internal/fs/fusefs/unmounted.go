@@ -20,9 +20,3 @@ func (m *Memory) Request(unique uint64, resent bool) (req vfs.Request, answered 
 	}
 	return r.forTree(), r.finish
 }
-
-// Resend is Request for a resent request that is never answered.
-func (m *Memory) Resend(unique uint64) vfs.Request {
-	req, _ := m.Request(unique, true)
-	return req
-}

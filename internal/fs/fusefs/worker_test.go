@@ -47,6 +47,8 @@ func TestMain(m *testing.M) {
 			serve = doomedServer
 		} else if os.Getenv("FUSEFS_TEST_SUCCESSOR") != "" {
 			serve = successorServer
+		} else if patience := os.Getenv("FUSEFS_TEST_SYNC"); patience != "" {
+			serve = func(dir string) error { return syncServer(dir, patience) }
 		}
 		fmt.Println(serve(dir))
 		os.Exit(1)

@@ -165,7 +165,8 @@ func TestOnlyASentChangeIsInDoubt(t *testing.T) {
 	defer memory.Close()
 	for _, want := range []bool{false, true} { // the first daemon has only read the request
 		v, _ := strictView(t)
-		if why := lostBy(v, func() { v.Unlink(t.Context(), memory.Resend(1), ids.RootInode, "f") }); (why != "") != want {
+		resent, _ := memory.Request(1, true)
+		if why := lostBy(v, func() { v.Unlink(t.Context(), resent, ids.RootInode, "f") }); (why != "") != want {
 			t.Errorf("sent before: %v; the loss is %q", want, why)
 		}
 	}

@@ -95,7 +95,7 @@ type Machine struct {
 func (m *Machine) Examine(ctx context.Context) []Finding {
 	var out []Finding
 	for _, check := range []func(context.Context) []Finding{
-		one(m.settings), one(m.root), m.kernel, one(m.processor), one(m.fuse), one(m.timeout), one(m.namespaces), one(m.cgroups), m.criuAdvice, m.containers, m.clock,
+		one(m.settings), one(m.root), m.kernel, one(m.processor), one(m.fuse), one(m.timeout), one(m.sync), one(m.namespaces), one(m.cgroups), m.criuAdvice, m.containers, m.clock,
 		one(m.directory), m.disk, m.extraDisks, m.encryption, one(m.port), m.networks, one(m.files), one(m.updatedb), m.needrestart, m.gpus, m.tools, m.people, m.device, m.service, one(m.daemon),
 	} {
 		for _, f := range check(ctx) {
