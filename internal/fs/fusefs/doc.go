@@ -44,8 +44,8 @@
 // If the process is killed, another may take over its mount (Config.Keep, Inherit) while programs
 // wait. Otherwise the kernel closes the connection: blocked calls fail with ECONNABORTED and later
 // ones with ENOTCONN. The kernel cannot do so while a thread of the process itself waits for the
-// mount; the guard, if any (Config.Guard), then frees that thread or aborts the connection. Abort
-// does so on request.
+// mount; the guard, if any (Config.Guard), then frees that thread. Abort closes the connection on
+// request.
 // Run returns an error after an external unmount. When the connection ends, open handles get no
 // Release and lookups no Forget.
 //

@@ -50,8 +50,8 @@ const (
 	// KeepFor is how long programs wait for the next process at least: longer than a
 	// supervisor and a start take.
 	KeepFor = 30 * time.Second
-	// dyingFor is how long a killed process may take to end until programs' calls fail, and after
-	// as long again the connection is aborted; dyingQuiet how long until reads are failed for its sake.
+	// dyingFor is how long a killed process may take to end until programs' calls fail, and
+	// dyingQuiet how long until reads are failed for its sake.
 	dyingFor, dyingQuiet = 3 * time.Second, 500 * time.Millisecond
 	// guardBeat is how often it is looked whether it has ended.
 	guardBeat = 20 * time.Millisecond
@@ -154,8 +154,8 @@ func keepWatch(pid int, limit, keep time.Duration, orphaned []func(dir string)) 
 	return status
 }
 
-// outlive keeps the connection of a process that was killed until it is time to abort
-// it. Whoever takes it over ends this process.
+// outlive keeps the connection of a process that was killed for as long as programs wait for the next one, however
+// long the killed one takes to end. Whoever takes it over ends this process.
 func outlive(pid int, keep time.Duration) {
 	var st unix.Stat_t
 	if err := unix.Fstat(guardFuse, &st); err != nil || st.Rdev != fuseDevice {
@@ -166,13 +166,8 @@ func outlive(pid int, keep time.Duration) {
 	defer t.Stop()
 	start := clock.Now()
 	r := rescue{pid: pid, keeps: keptWord(headInbox) != 0, began: start, progressed: start}
-	for ; ; <-t.C {
-		gone, since := departed(pid), clock.Now().Sub(start)
-		stuck := !gone && since > 2*guardBeat && inMount(pid)
-		if since > keep || stuck && r.stuckFor() > 2*dyingFor {
-			return
-		}
-		if stuck || !gone && since > 2*guardBeat && keptWord(headReplays) > 0 { // a replay may wait for a lock outside FUSE's code
+	for ; clock.Now().Sub(start) <= keep; <-t.C {
+		if !departed(pid) && clock.Now().Sub(start) > 2*guardBeat && (inMount(pid) || inOwnCall(pid)) {
 			r.run()
 		}
 	}

@@ -7,12 +7,14 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
 const (
@@ -21,6 +23,8 @@ const (
 	// readsWaitAtMost is how long after the kill saved pages can postpone the failure of reads. The pages may be an
 	// unrelated program's, which never runs out of them.
 	readsWaitAtMost = 2 * time.Second
+	// callsWaitAtMost is the same for other calls. It is well below KeepFor.
+	callsWaitAtMost = 10 * time.Second
 	// maxSavedBytes bounds the memory of those write-backs. One invalidation has far fewer, because the kernel limits
 	// the dirty pages of a FUSE mount.
 	maxSavedBytes = 1 << 30
@@ -37,6 +41,25 @@ func inMount(pid int) bool {
 		}
 	}
 	return len(stacks) == 0 // this kernel does not say
+}
+
+// inOwnCall reports whether a dying process has a thread left that had begun a call on its own mount. Such a thread can
+// wait for a program's lock outside FUSE's code.
+func inOwnCall(pid int) bool {
+	return slices.ContainsFunc(procinfo.Threads(pid), func(tid int) bool {
+		return keptWord(ownCallsWord(uint32(tid))) != 0 && procinfo.StatusOf(tid).State() == 'D'
+	})
+}
+
+// ownCallsWord returns the word of a Memory's head that counts a thread's calls on the mount.
+func ownCallsWord(tid uint32) int { return headOwnCalls + int(tid%headOwnCallWords) }
+
+// countOwnCall tells the guard that a thread begins or ends a call on the mount.
+func (m *Mount) countOwnCall(tid uint32, n int) {
+	if memory := m.memory(); memory != nil && m.notifying.enter() { // the call can outlast Run, and so the memory
+		defer m.notifying.leave()
+		memory.head[ownCallsWord(tid)].Add(uint64(n))
+	}
 }
 
 // A rescue is the guard's work for a killed process that cannot end, because some of its threads wait in its own
@@ -124,6 +147,7 @@ func (r *rescue) answer(request []byte, c *cell) {
 	_, err := os.Stat(fmt.Sprintf("/proc/%d/task/%d", r.pid, h.pid))
 	own, stuck := err == nil, r.stuckFor()
 	failsReads := stuck > dyingQuiet || clock.Now().Sub(r.began) > readsWaitAtMost
+	failsCalls := stuck > dyingFor || clock.Now().Sub(r.began) > callsWaitAtMost
 	errno := syscall.EIO
 	switch {
 	case writtenBack(h.op, request):
@@ -131,7 +155,7 @@ func (r *rescue) answer(request []byte, c *cell) {
 			r.savePages(h, request, c)
 		}
 		return
-	case own, failsReads && h.op == opRead, stuck > dyingFor && !exempt(h.op, request):
+	case own, failsReads && h.op == opRead, failsCalls && !exempt(h.op, request):
 		if h.op == opLookup { // after any other error, the kernel drops the name and the mounts on it
 			errno = syscall.ENOMEM
 		}

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -71,8 +72,13 @@ func stuckServer(dir string) error {
 		fmt.Println(m.minor)
 		return m.Leave()
 	}
-	if os.Getenv("FUSEFS_TEST_REPLAY") != "" {
-		return replayWhileLocked(m, locked)
+	if call := os.Getenv("FUSEFS_TEST_LOCKED"); call != "" {
+		return callWhileLocked(m, call, locked)
+	}
+	if other := os.Getenv("FUSEFS_TEST_OTHER"); other != "" {
+		<-m.absence.done
+		fmt.Println(m.minor)
+		return os.Mkdir(other, 0o755)
 	}
 	_, err := unix.Open(filepath.Join(dir, "blocked"), unix.O_RDONLY, 0)
 	return err
@@ -225,6 +231,33 @@ func mountOutlivesItsServer(t *testing.T, env ...string) {
 	if err := <-ran; err != nil {
 		t.Error(err)
 	}
+}
+
+// The guard cannot free a thread that waits for something else than its mount, and must keep the mount all the same.
+func TestMountOutlivesASlowDeath(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
+	slow, waits, freed := newMemTree(), make(chan struct{}), make(chan struct{})
+	free := sync.OnceFunc(func() { close(freed) })
+	defer free()
+	slow.hook = func(_ context.Context, op, _ string, _ ids.Inode) error {
+		if op == "mkdir" {
+			close(waits)
+			<-freed
+		}
+		return nil
+	}
+	_, other, _ := start(t, slow, nil)
+	cmd, m, ended, said := newSpeaking(t, "FUSEFS_TEST_GUARD=keep", "FUSEFS_TEST_OTHER="+other+"/d")
+	wait(t, "the server's call", waits)
+	must(t, cmd.Process.Kill())
+	select {
+	case <-ended:
+		t.Skip("this kernel lets the thread go")
+	case <-time.After(callsWaitAtMost + time.Second):
+	}
+	free()
+	(&doomed{t, m.cfg.Dir, cmd, ended, said}).replace(newMemTree())
+	must(t, exec.Command("mkdir", m.cfg.Dir+"/next").Run())
 }
 
 // successorServer takes dir over from the program that this process ran before, and serves an empty tree.

@@ -78,7 +78,7 @@ func (m *Mount) HandOver(limit time.Duration, unflushed bool, flush func(context
 	select {
 	case <-synced:
 		return m.Leave()
-	case <-time.After(limit): // a thread that waits in the mount would make the guard abort it
+	case <-time.After(limit): // a thread that waits in the mount would make the guard fail programs' calls
 		return err
 	}
 }

@@ -69,9 +69,12 @@ const (
 	headOwner  = 6 // a hash of whose mount it is
 	headInit   = 7 // what was said at INIT: its length, then its bytes
 
-	headFailed   = pageSize/8 - 4 // 1: a guard has failed a program's call
-	headInbox    = pageSize/8 - 3 // 1: the inbox has all unanswered requests
-	headReplays  = pageSize/8 - 2 // how many threads are in Mount.Replay
+	headOwnCalls     = headFailed - headOwnCallWords // how many calls the threads have begun on the mount; see ownCallsWord
+	headOwnCallWords = 256
+
+	headFailed = pageSize/8 - 4 // 1: a guard has failed a program's call
+	headInbox  = pageSize/8 - 3 // 1: the inbox has all unanswered requests
+	// The word between these two belongs to release 0.5.
 	headPatience = pageSize/8 - 1 // in nanoseconds
 )
 
@@ -139,7 +142,9 @@ func inheritMemory(fd int) (*Memory, error) {
 	if err := m.check(); err != nil {
 		return nil, errors.Join(err, m.Close())
 	}
-	m.head[headReplays].Store(0)
+	for i := range headOwnCallWords {
+		m.head[headOwnCalls+i].Store(0)
+	}
 	for i := range int(m.head[headSlots].Load()) {
 		if s := m.slot(i); s[0].Load() == 0 {
 			m.free = append(m.free, s)
@@ -276,7 +281,7 @@ func (m *Memory) Slots() iter.Seq[*Slot] {
 
 // saveInit keeps the kernel's INIT request, and what it was answered.
 func (m *Memory) saveInit(request, answer []byte) {
-	b := m.b[(headInit+1)*8 : headFailed*8]
+	b := m.b[(headInit+1)*8 : headOwnCalls*8]
 	binary.NativeEndian.PutUint64(b, uint64(len(request)))
 	n := copy(b[8:], request)
 	n += copy(b[8+n:], answer)
@@ -285,7 +290,7 @@ func (m *Memory) saveInit(request, answer []byte) {
 
 // init returns what saveInit has kept; nothing if that cannot be.
 func (m *Memory) init() (request, answer []byte) {
-	b := m.b[(headInit+1)*8 : headFailed*8]
+	b := m.b[(headInit+1)*8 : headOwnCalls*8]
 	n := m.head[headInit].Load()
 	if n < 8 || n > uint64(len(b)) || binary.NativeEndian.Uint64(b) > n-8 {
 		return nil, nil

@@ -85,7 +85,9 @@ func (m *Mount) asOwn() (end func()) {
 	tid := uint32(unix.Gettid())
 	m.own.threads.Store(tid, nil)
 	m.own.n.Add(1)
+	m.countOwnCall(tid, 1)
 	return func() {
+		m.countOwnCall(tid, -1)
 		m.own.n.Add(-1)
 		m.own.threads.Delete(tid)
 		runtime.UnlockOSThread()

@@ -81,10 +81,6 @@ func (m *Mount) Replay(ctx context.Context, files Files, f func(*Replayer) error
 	defer m.asOwn()()
 	r := &Replayer{m: m, ctx: ctx, files: files, script: script{modes: map[ids.Inode]uint32{}}}
 	defer m.replays.enter(&r.script)()
-	if memory := m.memory(); memory != nil {
-		memory.head[headReplays].Add(1)
-		defer memory.head[headReplays].Add(^uint64(0))
-	}
 	if r.root, err = m.openRoot(); err != nil {
 		return errs.Wrap(err, "raise events", m.cfg.Dir)
 	}

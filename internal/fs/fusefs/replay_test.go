@@ -8,6 +8,7 @@ import (
 	"maps"
 	"os"
 	"os/exec"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -263,9 +264,18 @@ func TestReplayWithASlowTree(t *testing.T) {
 	}
 }
 
-// The killed server's replay waits for the root's lock, which a program holds while it waits for the server.
-func TestMountOutlivesAKilledReplay(t *testing.T) {
-	cmd, m, ended, said := newSpeaking(t, "FUSEFS_TEST_GUARD=keep", "FUSEFS_TEST_REPLAY=1")
+// A thread of the killed server waits for the root's lock, which a program holds while it waits for the server.
+func TestMountOutlivesAWaitForALock(t *testing.T) {
+	for _, call := range []string{"replay", "visit"} {
+		t.Run(call, func(t *testing.T) {
+			t.Parallel()
+			mountOutlivesAWaitForALock(t, call)
+		})
+	}
+}
+
+func mountOutlivesAWaitForALock(t *testing.T, call string) {
+	cmd, m, ended, said := newSpeaking(t, "FUSEFS_TEST_GUARD=keep", "FUSEFS_TEST_LOCKED="+call)
 	mkdir := exec.Command("mkdir", m.cfg.Dir+"/locked")
 	if err := mkdir.Start(); err != nil {
 		t.Fatal(err)
@@ -294,10 +304,11 @@ func TestMountOutlivesAKilledReplay(t *testing.T) {
 	}
 }
 
-// replayWhileLocked is the server of that test. It prints a line when it is ready, and another when its replay waits.
-func replayWhileLocked(m *Mount, locked <-chan struct{}) error {
+// callWhileLocked is the server of that test. It prints a line when it is ready, and another when its call waits.
+func callWhileLocked(m *Mount, call string, locked <-chan struct{}) error {
 	<-m.absence.done
-	return m.Replay(context.Background(), newMemTree().files(), func(r *Replayer) error {
+	runtime.LockOSThread()
+	awaitLock := func() {
 		fmt.Println(m.minor)
 		<-locked
 		go func(task string) {
@@ -310,6 +321,13 @@ func replayWhileLocked(m *Mount, locked <-chan struct{}) error {
 			}
 			fmt.Println()
 		}(fmt.Sprint("/proc/self/task/", unix.Gettid()))
+	}
+	if call == "visit" {
+		awaitLock()
+		return m.Visit(ids.RootInode, "new")
+	}
+	return m.Replay(context.Background(), newMemTree().files(), func(r *Replayer) error {
+		awaitLock()
 		return unix.Mknodat(r.root, "new", unix.S_IFREG, 0)
 	})
 }

@@ -140,7 +140,7 @@ func (l *syncListener) flush() {
 type syncDevice struct {
 	fuse     *os.File // the private connection
 	helper   *exec.Cmd
-	ask, ack *os.File // a byte on one pipe asks the helper to dirty the page, and a byte on the other confirms that
+	ask, ack *os.File      // a byte on one pipe asks the helper to dirty the page, and a byte on the other confirms that
 	served   chan struct{} // closed when the connection has ended
 	ended    chan struct{} // closed when the helper has
 }

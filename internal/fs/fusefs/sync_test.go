@@ -151,5 +151,7 @@ func TestKilledHelperDoesNotWaitForItself(t *testing.T) {
 	w := haltServer(t, "1m", unix.SIGKILL)
 	wait(t, "end of the killed server", w.ended)
 	must(t, unix.Kill(w.helper, unix.SIGKILL))
-	testenv.Await(t, "all threads of the helper end", func() bool { return len(procinfo.Threads(w.helper)) <= 1 && strings.IndexByte("DRS", procinfo.StatOf(w.helper).State) < 0 })
+	testenv.Await(t, "all threads of the helper end", func() bool {
+		return len(procinfo.Threads(w.helper)) <= 1 && strings.IndexByte("DRS", procinfo.StatOf(w.helper).State) < 0
+	})
 }
