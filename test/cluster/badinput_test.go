@@ -402,7 +402,7 @@ for i in $(seq 12); do `+s.line("run --detach sh ../job $i")+` || exit; done > .
 	d = s.launch("up")
 	d.healthy()
 	long("the program goes on", n+100)
-	if got := c.Must("n3", "cat "+tree+"/file; grep -c "+tree+" /proc/mounts; flock -n "+tree+"/lock echo free || echo locked; touch "+s.run()+"/stop"); got != "kept\n1\nlocked\n" {
+	if got := c.Must("n3", "cat "+tree+"/file; grep -c '"+tree+" fuse.unum ' /proc/mounts; flock -n "+tree+"/lock echo free || echo locked; touch "+s.run()+"/stop"); got != "kept\n1\nlocked\n" {
 		t.Errorf("after it was started again: %q", got)
 	}
 	var out string

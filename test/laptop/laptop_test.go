@@ -44,7 +44,7 @@ func TestLaptop(t *testing.T) {
 	c.Lab("start", laptop)
 	harness.Until(t, "the client is healthy without a network", time.Minute, func() bool { return c.Run(laptop, "UNUM status --healthy").Code == 0 })
 	c.AwaitCondition(laptop, "disconnected")
-	c.Prints(laptop, "grep -c ' /unum ' /proc/mounts; UNUM status | grep -c 'for user ana\\| disconnected: '", "1\n2")
+	c.Prints(laptop, "grep -c ' /unum fuse.unum ' /proc/mounts; UNUM status | grep -c 'for user ana\\| disconnected: '", "1\n2")
 	c.Lab("heal")
 	c.Must(laptop, "echo back > /unum/ana/f && sync /unum/ana/f")
 	c.AwaitCondition(laptop, "clock-differs")
@@ -120,7 +120,7 @@ func TestLaptopFaults(t *testing.T) {
 
 	c.Lab("restart", laptop)
 	works("restarted")
-	c.Prints(laptop, "grep -c ' /unum ' /proc/mounts; umount /unum", "1")
+	c.Prints(laptop, "grep -c ' /unum fuse.unum ' /proc/mounts; umount /unum", "1")
 	harness.Until(t, "it is mounted again", time.Minute, func() bool { return c.Run(laptop, "test -e /unum/ana").Code == 0 })
 	c.Lab("pause", laptop)
 	c.Must("n1", "echo taken > /unum/ana/f")
@@ -143,7 +143,7 @@ func TestLaptopFaults(t *testing.T) {
 	c.AwaitCondition(laptop, "login-ended")
 	c.Lab("restart", laptop)
 	harness.Until(t, "the client is connected", time.Minute, func() bool { return !strings.Contains(c.Run(laptop, "UNUM status").Out, "disconnected") })
-	c.Prints(laptop, "grep -c ' /unum ' /proc/mounts", "1")
+	c.Prints(laptop, "grep -c ' /unum fuse.unum ' /proc/mounts", "1")
 	c.Lab("login")
 	works("again")
 

@@ -15,6 +15,9 @@ func (m *Mount) mount() error {
 	if !filepath.IsAbs(m.cfg.Dir) {
 		return errs.E(errs.Invalid, "mount", m.cfg.Dir, "the directory must be an absolute path")
 	}
+	if err := underlay(m.cfg.Dir); err != nil {
+		return err
+	}
 	connect := m.connect
 	if m.cfg.Device != 0 {
 		connect = m.connectNumbered
@@ -23,7 +26,7 @@ func (m *Mount) mount() error {
 	if err != nil {
 		return err
 	}
-	if err := m.attach(c.mount, m.cfg.Dir); err != nil {
+	if err := m.attach(c.mount, m.cfg.Dir, isLocked(openCovered, m.cfg.Dir)); err != nil {
 		c.close()
 		return err
 	}
@@ -104,17 +107,15 @@ func (m *Mount) mountError(err error) error {
 		WithRemedy("check that the directory exists and that you are root")
 }
 
-// attach puts a detached mount at a directory. Where a killed daemon has left
-// its mount the new one comes below it first, so that no program takes the bare directory
-// for an empty tree. Kernels before 6.5 cannot do that, and briefly show what Protect has left.
-func (m *Mount) attach(mnt int, dir string) error {
-	below := false
+// attach puts a detached mount at a directory. Where a killed daemon has left its mount the new one comes below it first,
+// so that no program takes the bare directory for an empty tree. If the kernel cannot do that, and the directory must stay
+// covered, the lowest dead mount stays below the new one.
+func (m *Mount) attach(mnt int, dir string, covered bool) error {
 	for dead(dir) {
-		if !below {
-			err := unix.MoveMount(mnt, "", unix.AT_FDCWD, dir, unix.MOVE_MOUNT_F_EMPTY_PATH|moveMountBeneath)
-			if below = err == nil; !below {
-				m.log.Debug("cannot mount beneath the dead mount", "dir", dir, "err", err)
-			}
+		below := moveBeneath(mnt, dir) == nil
+		if !below && covered && !isStacked(dir) {
+			m.log.Info("a dead mount stays below the new one, because the kernel cannot exchange them", "dir", dir)
+			break
 		}
 		if err := unix.Unmount(dir, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW); err != nil {
 			return m.mountError(err)
@@ -127,7 +128,11 @@ func (m *Mount) attach(mnt int, dir string) error {
 	return m.mountError(unix.MoveMount(mnt, "", unix.AT_FDCWD, dir, unix.MOVE_MOUNT_F_EMPTY_PATH))
 }
 
-const moveMountBeneath = 0x200 // MOVE_MOUNT_BENEATH
+// moveBeneath puts a mount below the one at dir. Before Linux 6.5 it fails with EINVAL, whatever the arguments. Tests replace it.
+var moveBeneath = func(mnt int, dir string) error {
+	const beneath = 0x200 // MOVE_MOUNT_BENEATH
+	return unix.MoveMount(mnt, "", unix.AT_FDCWD, dir, unix.MOVE_MOUNT_F_EMPTY_PATH|beneath)
+}
 
 // dead reports whether a mount stands at dir whose daemon is gone. A placeholder does not count.
 func dead(dir string) bool {

@@ -99,7 +99,7 @@ func (m *Mount) rebind(b *procinfo.Mount) error {
 			return err
 		}
 	}
-	return m.attach(clone, b.Mountpoint)
+	return m.attach(clone, b.Mountpoint, true)
 }
 
 // checkSameType fails if one of the two is a directory and the other is not. The kernel would refuse the mount only

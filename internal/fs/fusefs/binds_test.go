@@ -12,6 +12,14 @@ import (
 
 // A new mount renews the bind mounts of its predecessor, with their restrictions, and no others.
 func TestBindMountsAreRenewed(t *testing.T) {
+	t.Run("default", bindMountsAreRenewed)
+	t.Run("old kernel", func(t *testing.T) {
+		withoutBeneath(t)
+		bindMountsAreRenewed(t)
+	})
+}
+
+func bindMountsAreRenewed(t *testing.T) {
 	fill := func(dir, content string) {
 		for _, name := range []string{"home", "other"} {
 			must(t, os.Mkdir(filepath.Join(dir, name), 0o755))
@@ -21,7 +29,11 @@ func TestBindMountsAreRenewed(t *testing.T) {
 	bind := func(source string, flags uintptr) string {
 		at := t.TempDir()
 		must(t, unix.Mount(source, at, "", unix.MS_BIND, ""))
-		t.Cleanup(func() { must(t, unix.Unmount(at, unix.MNT_DETACH)) })
+		t.Cleanup(func() {
+			for topMount(at).ID != 0 {
+				must(t, unix.Unmount(at, unix.MNT_DETACH))
+			}
+		})
 		must(t, unix.Mount("", at, "", unix.MS_BIND|unix.MS_REMOUNT|flags, ""))
 		return at
 	}
@@ -41,6 +53,9 @@ func TestBindMountsAreRenewed(t *testing.T) {
 	fill(dir, "new") // after the first attempt, as when a volume is down
 	for _, at := range []string{home, readOnly} {
 		testenv.Await(t, "the bind mount works", func() bool { b, _ := os.ReadFile(at + "/note"); return string(b) == "new" })
+	}
+	if old := moveBeneath(-1, "") == unix.EINVAL; isStacked(home) != old {
+		t.Errorf("the kernel cannot exchange mounts: %v; the dead one has stayed: %v", old, !old)
 	}
 	must(t, os.Remove(home+"/note"))
 	if err := unix.Mkdir(readOnly+"/d", 0o755); err != unix.EROFS {

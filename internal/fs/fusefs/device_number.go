@@ -70,7 +70,7 @@ func (m *Mount) replaceDead() error {
 	}
 	defer unix.Close(c.mount)
 	unix.Close(c.fuse)
-	return m.attach(c.mount, m.cfg.Dir)
+	return m.attach(c.mount, m.cfg.Dir, isLocked(openCovered, m.cfg.Dir))
 }
 
 // awaitRelease returns when no FUSE file system has the device number, or at the deadline.

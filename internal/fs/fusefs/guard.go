@@ -150,6 +150,7 @@ func keepWatch(pid int, limit, keep time.Duration, orphaned []func(dir string)) 
 		if err := unix.Unmount(os.Args[3], unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW); err != nil {
 			return 1
 		}
+		uncover(os.Args[3])
 	}
 	return status
 }

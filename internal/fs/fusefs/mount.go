@@ -254,6 +254,7 @@ func (m *Mount) Run(ctx context.Context) error {
 			}
 		}
 	}
+	uncover(m.cfg.Dir)
 	stop()
 	m.workers.Wait()
 	m.notifying.close()

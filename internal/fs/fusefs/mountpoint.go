@@ -42,12 +42,61 @@ func Protect(dir string) error {
 	if makeImmutable(openDirectory, dir) {
 		return nil
 	}
+	return cover(dir)
+}
+
+// cover mounts a placeholder.
+func cover(dir string) error {
 	c, err := New(Config{Dir: dir}).connectAs(placeholderSubtype)
 	if err != nil {
 		return err
 	}
 	defer c.close()
 	return errs.Wrap(unix.MoveMount(c.mount, "", unix.AT_FDCWD, dir, unix.MOVE_MOUNT_F_EMPTY_PATH), "protect the mount point", dir)
+}
+
+// underlay precedes a mount on an immutable directory. If the kernel cannot put a mount below another, it adds a
+// placeholder, so that the directory stays covered while a later process replaces that mount.
+func underlay(dir string) error {
+	if moveBeneath(-1, "") != unix.EINVAL || isOurs(topMount(dir)) || !isLocked(openDirectory, dir) {
+		return nil
+	}
+	return cover(dir)
+}
+
+// uncover follows an unmount. It removes what has covered an immutable directory below the mount.
+func uncover(dir string) {
+	for isLocked(openCovered, dir) {
+		top := topMount(dir)
+		if !isOurs(top) || top.FSType == "fuse."+subtype && !dead(dir) || unix.Unmount(dir, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW) != nil {
+			return
+		}
+	}
+}
+
+// isOurs reports whether a mount is a tree or a placeholder of this package.
+func isOurs(m procinfo.Mount) bool {
+	return m.FSType == "fuse."+subtype || m.FSType == "fuse."+placeholderSubtype
+}
+
+// isStacked reports whether the top mount on dir stands on another one of this package.
+func isStacked(dir string) bool {
+	top := topMount(dir)
+	mounts, _ := procinfo.Mounts(procinfo.OwnMounts)
+	return slices.ContainsFunc(mounts, func(m *procinfo.Mount) bool {
+		return m.ID == top.Parent && m.Mountpoint == top.Mountpoint && isOurs(*m)
+	})
+}
+
+// isLocked reports whether a directory is as makeImmutable leaves it.
+func isLocked(open func(string) (*os.File, error), dir string) bool {
+	d, err := open(dir)
+	if err != nil {
+		return false
+	}
+	defer d.Close()
+	flags, err := unix.IoctlGetUint32(int(d.Fd()), unix.FS_IOC_GETFLAGS)
+	return err == nil && flags&immutableFlag != 0 && isEmpty(d)
 }
 
 // Unprotect undoes Protect for a mount point that is no longer used.

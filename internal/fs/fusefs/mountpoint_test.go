@@ -4,11 +4,13 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
 // protect protects a mount point until the test ends.
@@ -69,5 +71,56 @@ func TestMountPointIsProtectedBelowAMount(t *testing.T) {
 	must(t, end())
 	if err := os.WriteFile(filepath.Join(dir, "f"), nil, 0o644); !errors.Is(err, unix.EPERM) {
 		t.Errorf("a write below the mount point: %v", err)
+	}
+}
+
+// withoutBeneath makes the kernel seem older than 6.5 until the test ends.
+func withoutBeneath(t *testing.T) {
+	real := moveBeneath
+	t.Cleanup(func() { moveBeneath = real })
+	moveBeneath = func(int, string) error { return unix.EINVAL }
+}
+
+// neverBare returns a function that fails the test if the lowest mount on dir has been removed meanwhile. It holds the top
+// one open, so that no new mount gets that ID.
+func neverBare(t *testing.T, dir string) (check func()) {
+	lowest := func() int {
+		mounts, err := procinfo.Mounts(procinfo.OwnMounts)
+		must(t, err)
+		return mounts[slices.IndexFunc(mounts, func(m *procinfo.Mount) bool { return m.Mountpoint == dir })].ID
+	}
+	top, err := os.OpenFile(dir, unix.O_PATH, 0)
+	must(t, err)
+	was := lowest()
+	return func() {
+		t.Helper()
+		defer top.Close()
+		if lowest() != was {
+			t.Error("the directory was uncovered")
+		}
+	}
+}
+
+func TestMountPointStaysCoveredOnOldKernels(t *testing.T) {
+	testenv.Root(t, "to mount")
+	withoutBeneath(t)
+	for name, underlaid := range map[string]bool{"own mount": true, "mount of release 0.5": false} {
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			if underlaid {
+				protect(t, dir)
+			}
+			killed := New(Config{Dir: dir})
+			must(t, killed.mount())
+			unix.Close(killed.fd)
+			protect(t, dir)
+			check := neverBare(t, dir)
+			_, _, end := start(t, newMemTree(), func(c *Config) { c.Dir = dir })
+			check()
+			must(t, errors.Join(os.Mkdir(dir+"/d", 0o755), end()))
+			if top := topMount(dir); top.ID != 0 {
+				t.Errorf("left after the unmount: %+v", top)
+			}
+		})
 	}
 }
