@@ -151,7 +151,7 @@ func newCopy(cfg Config, s *store) *Copy {
 	c.Revalidator = &Revalidator{mu: mu, remote: cfg.Remote, tree: tree, pending: pending,
 		view: c.View, cache: c.Cache, fetcher: c.Fetcher}
 	c.Editor = &Editor{mu: mu, now: cfg.Now, rights: cfg.Rights, store: s, chunks: chunks, tree: tree, pending: pending,
-		repos: repos, undo: c.Undo, cache: c.Cache}
+		repos: repos, undo: c.Undo, cache: c.Cache, syncHeld: c.syncHeld}
 	c.Follower = &Follower{mu: mu, remote: cfg.Remote, limit: cfg.Limit, tree: tree, pending: pending,
 		view: c.View, cache: c.Cache, fetcher: c.Fetcher, editor: c.Editor}
 	c.Hoard = &Hoard{mu: mu, remote: cfg.Remote, limit: cfg.Limit, store: s, tree: tree, repos: repos,

@@ -34,6 +34,8 @@ type Editor struct {
 	cache   *Cache
 	redo    redoLog
 
+	syncHeld func() error // Copy.syncHeld
+
 	changed Tick // of the latest change by a program
 }
 
@@ -56,6 +58,15 @@ func (e *Editor) Apply(op meta.Op) (meta.Attr, error) {
 	}
 	if err := e.authorize(&op); err != nil {
 		return meta.Attr{}, err
+	}
+	if e.pending.isDisconnected() && e.redo.log != nil {
+		// The next daemon must find the state to which the change applies, such as a file that has just been fetched.
+		if !e.store.canRedo() {
+			if err := e.syncHeld(); err != nil {
+				return meta.Attr{}, err
+			}
+		}
+		defer func() { e.store.unlogged = false }()
 	}
 	asked, before := op, e.tree.currentTick()
 	n, err := e.apply(&op, 0)

@@ -71,10 +71,23 @@ func (c *Copy) recoverFromCrash(storedFormat int) {
 
 // save writes the present state of all parts as one batch, without waiting for the disk.
 func (c *Copy) save() error {
+	unlogged := c.store.unlogged
 	c.tree.sealAll()
 	head := header{Format: format, Tick: c.tree.currentTick(), Disconnected: c.pending.isDisconnected(), Intent: c.pending.openIntent(),
 		Route: c.route, Name: c.name}
-	return c.store.save(&head, c.tree.node, c.pending.entryRecord)
+	err := c.store.save(&head, c.tree.node, c.pending.entryRecord)
+	if c.store.unlogged = false; unlogged {
+		c.store.needed = c.store.saved
+	}
+	return err
+}
+
+// syncHeld is Sync for a caller that holds mu.
+func (c *Copy) syncHeld() error {
+	if err := c.save(); err != nil {
+		return err
+	}
+	return c.store.recordSync(c.store.saved, c.store.syncLog())
 }
 
 // Sync makes the present state durable on this disk. Programs go on working while it waits for the disk.

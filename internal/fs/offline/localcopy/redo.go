@@ -38,7 +38,7 @@ func (r redoLog) cut() (drop func()) {
 }
 
 // redo repeats the changes that the previous daemon made after its last save. With the same Ticks, new nodes get the
-// IDs that the kernel knows. It stops at a change that needs something which was fetched after that save.
+// IDs that the kernel knows. Editor.Apply has saved everything else that they need.
 func (c *Copy) redo(r redoLog) error {
 	if r.log == nil {
 		return nil

@@ -56,3 +56,41 @@ func TestUnsavedChangesOutliveTheDaemon(t *testing.T) {
 	kill(func() {})
 	l.comeHome()
 }
+
+// A change can concern what was fetched a moment ago, and a later one must not wait for the disk.
+func TestChangesOfFetchedFilesOutliveTheDaemon(t *testing.T) {
+	memory, err := fusefs.NewMemory()
+	must(t, err)
+	memory.Discard()
+	v := newVolume(t)
+	l, other := v.laptop(), v.peer()
+	l.redoLog = memory.Log(0)
+	must(t, l.Sync())
+	l.reboot(l.disk.Clone())
+	l.Disconnect()
+	must(t, l.Sync())
+	created, err := other.do(meta.Op{Kind: meta.OpCreate, Parent: ids.RootInode, Name: "log", Mode: syscall.S_IFREG | 0o644})
+	must(t, err)
+	must(t, l.Fetcher.FetchName(t.Context(), Link{ids.RootInode, "log"}))
+	id := l.View.IDOf(created.Ino)
+	must(t, l.Fetcher.Fill(t.Context(), id))
+	write := func() (batches uint64) {
+		_, err := l.change(meta.Op{Kind: meta.OpWrite, Ino: id, Off: AtEnd, Value: []byte("line\n")})
+		must(t, err)
+		return l.store.saved
+	}
+	first := write()
+	l.Editor.SetBuilt(id, true)
+	if write() != first {
+		t.Error("the second change has caused a save")
+	}
+	want := l.tree()
+	memory, err = memory.Copy()
+	must(t, err)
+	memory.Discard()
+	l.redoLog = memory.Log(0)
+	l.reboot(l.disk.Clone())
+	must(t, l.RedoFailure())
+	must(t, model.Equal(l.tree(), want))
+	l.comeHome()
+}

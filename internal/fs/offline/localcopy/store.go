@@ -76,6 +76,8 @@ type store struct {
 	records     map[string]any // other keys; nil deletes
 	saved       uint64         // counts batches
 	synced      uint64         // the last batch that is durable
+	unlogged    bool           // something is scheduled that the redo log cannot repeat
+	needed      uint64         // the last batch that has such a record
 	headroom    int64          // bytes that may be written before the free space is checked again
 }
 
@@ -122,12 +124,20 @@ func key(tag byte, n uint64, name string) []byte {
 }
 
 // put schedules a record for the next save. A nil value deletes the record.
-func (s *store) put(tag byte, n uint64, name string, v any) { s.records[string(key(tag, n, name))] = v }
+func (s *store) put(tag byte, n uint64, name string, v any) {
+	s.records[string(key(tag, n, name))], s.unlogged = v, true
+}
 
 // markHeader, markNode and markEntry schedule a record for the next save, which asks for its value.
-func (s *store) markHeader()           { s.headChanged = true }
-func (s *store) markNode(id ids.Inode) { s.nodes[id] = true }
-func (s *store) markEntry(l Link)      { s.links[l] = true }
+func (s *store) markHeader()           { s.headChanged, s.unlogged = true, true }
+func (s *store) markNode(id ids.Inode) { s.nodes[id], s.unlogged = true, true }
+func (s *store) markEntry(l Link)      { s.links[l], s.unlogged = true, true }
+
+// markHint is markNode for a detail on which no change depends.
+func (s *store) markHint(id ids.Inode) { s.nodes[id] = true }
+
+// canRedo reports whether the disk has everything but the changes in the redo log.
+func (s *store) canRedo() bool { return !s.unlogged && s.synced >= s.needed }
 
 // load calls f for each record except the chunks, in the order of keys. What f marks for saving is unmarked afterwards.
 func (s *store) load(f func(k, v []byte) error) error {
@@ -189,7 +199,7 @@ func (s *store) save(head *header, nodeOf func(ids.Inode) *node, entryOf func(Li
 // lastBatch returns the number of the last save, and whether that save is durable.
 func (s *store) lastBatch() (number uint64, durable bool) { return s.saved, s.saved == s.synced }
 
-// syncLog waits until the disk has all batches. The caller does not hold Copy.mu.
+// syncLog waits until the disk has all batches. The caller need not hold Copy.mu.
 func (s *store) syncLog() error {
 	return s.use(func(db *pebble.DB) error { return db.LogData(nil, pebble.Sync) })
 }

@@ -30,7 +30,7 @@ func (e *Editor) SetBuilt(id ids.Inode, built bool) {
 	defer e.mu.Unlock()
 	if n := e.tree.node(id); n != nil && n.Built != built {
 		n.Built = built
-		e.tree.markUnsaved(n)
+		e.store.markHint(n.ID)
 	}
 }
 

@@ -125,7 +125,7 @@ func (t *tree) use(id ids.Inode) (*node, error) {
 	}
 	now := t.now().UnixNano()
 	if now/int64(useSaved) != n.Used/int64(useSaved) {
-		t.markUnsaved(n)
+		t.store.markHint(n.ID)
 	}
 	n.Used = now
 	return n, nil
