@@ -67,6 +67,9 @@ func (t *task) Cgroups() []string {
 func (t *task) ReservePIDs(pids []int) { t.d.pids.lend(t.id, pids) }
 
 func (t *task) CreateFresh() (*ringbuf.Set, error) {
+	if err := raisePIDLimit(pidLimitFile(), t.d.pids.log); err != nil {
+		return nil, err
+	}
 	box, err := t.d.spawn(t.namespaces)
 	if err != nil {
 		return nil, err

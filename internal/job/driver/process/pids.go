@@ -1,6 +1,7 @@
 package process
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"maps"
@@ -8,7 +9,6 @@ import (
 	"os"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"time"
 
@@ -17,7 +17,6 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/job/shim"
-	"github.com/unum-os/unum/internal/sys/kernel"
 )
 
 // PIDs is the cluster's supply of pages of PIDs.
@@ -38,7 +37,6 @@ type pidPool struct {
 	log   *slog.Logger
 	wg    *sync.WaitGroup // the driver's
 	file  *os.File        // in which they are locked
-	below uint32          // the end of the pages that the kernel here can use
 
 	mu     sync.Mutex // guards what follows
 	pages  []uint32
@@ -71,8 +69,10 @@ func (n *pidPool) open(path string) (err error) {
 	if n.file, err = os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600); err != nil {
 		return errs.Wrap(err, "open the PID allocation file", path)
 	}
-	n.below = highestPage()
-	if err := CheckPIDs(); err != nil {
+	if err := raisePIDLimit(pidLimitFile(), n.log); err != nil {
+		n.log.Error("this node refuses jobs", "why", err)
+	}
+	if err := checkChosenPIDs(); err != nil {
 		// Without pages, the turn alone decides a job's first PID, so nodes must not count alike.
 		n.grant, n.turn = nil, rand.Uint32()
 		n.log.Warn("processes of different jobs on this node may have the same PID", "why", err)
@@ -82,10 +82,11 @@ func (n *pidPool) open(path string) (err error) {
 
 // CheckPIDs returns why this machine cannot give jobs PIDs that are unique in the cluster, or nil.
 func CheckPIDs() error {
-	if highestPage() <= shim.OwnNumbers/shim.PageSize {
-		return errs.E(errs.NotSupported, "", "", "kernel.pid_max is too low").
-			WithRemedy("sysctl -w kernel.pid_max=4194304, add that setting to /etc/sysctl.d, and restart the node")
-	}
+	return cmp.Or(checkPIDLimit(pidLimitFile()), checkChosenPIDs())
+}
+
+// checkChosenPIDs returns why a shim cannot choose its job's PIDs, or nil.
+func checkChosenPIDs() error {
 	if _, err := os.Stat("/proc/sys/kernel/ns_last_pid"); err != nil {
 		return errs.E(errs.NotSupported, "", "", "the kernel was built without CONFIG_CHECKPOINT_RESTORE").WithRemedy("install a kernel with that option")
 	}
@@ -172,7 +173,7 @@ func (n *pidPool) trim(ctx context.Context, jobs func() int) {
 		n.mu.Unlock()
 		return
 	}
-	n.spare = slices.Concat(n.spare, n.pages[:surplus]) // a node with a low pid_max needs the low ones
+	n.spare = slices.Concat(n.spare, n.pages[:surplus]) // a node of release 0.5 with a low pid_max needs the low ones
 	spare, heard := n.spare, make(chan struct{})
 	n.pages, n.heard, n.asked = n.pages[surplus:], heard, time.Now()
 	n.mu.Unlock()
@@ -236,7 +237,7 @@ func (n *pidPool) moreLocked(ctx context.Context, pages int) {
 	heard := make(chan struct{})
 	n.heard, n.asked = heard, time.Now()
 	n.wg.Go(func() {
-		own, err := n.grant.GrantPIDs(ctx, uint32(pages), n.below)
+		own, err := n.grant.GrantPIDs(ctx, uint32(pages), allPIDs/shim.PageSize)
 		n.mu.Lock()
 		defer n.mu.Unlock()
 		if err == nil {
@@ -251,20 +252,6 @@ func (n *pidPool) moreLocked(ctx context.Context, pages int) {
 		n.heard = nil
 		close(heard)
 	})
-}
-
-// highestPage returns the end of the pages whose numbers this kernel gives.
-func highestPage() uint32 {
-	const all = 1 << 22 / shim.PageSize
-	if kernel.HasNamespacePIDMax() {
-		return all
-	}
-	b, err := os.ReadFile("/proc/sys/kernel/pid_max")
-	if err != nil {
-		return all
-	}
-	most, _ := strconv.Atoi(strings.TrimSpace(string(b)))
-	return uint32(min(most/shim.PageSize, all))
 }
 
 // NextPIDs returns where the next job finds its PIDs.

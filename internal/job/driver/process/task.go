@@ -82,6 +82,9 @@ var (
 )
 
 func (t *task) Create() (*ringbuf.Set, error) {
+	if err := raisePIDLimit(pidLimitFile(), t.d.pids.log); err != nil {
+		return nil, err
+	}
 	t.numbers = t.d.NextPIDs()
 	box, err := t.sandbox()
 	if err != nil {
