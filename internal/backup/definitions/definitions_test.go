@@ -317,7 +317,10 @@ func FuzzRestore(f *testing.F) {
 
 // Only the version keeps an older release from restoring a document without the parts that it does not know.
 func TestDocumentNamesTheVersionThatItNeeds(t *testing.T) {
-	same(t, "version", original(t).export(nil).Rules, uint8(clusterversion.Oldest))
+	r := original(t)
+	same(t, "version", r.export(nil).Rules, uint8(clusterversion.Oldest))
+	r.put(state.Object{Kind: state.ScheduleObject, Name: "0/outer", Value: wire.MustMarshal(schedulestate.Schedule{When: "@daily", Volume: "root", Alone: true})})
+	same(t, "version with --alone", r.export(nil).Rules, uint8(clusterversion.NestedSchedules.Since))
 }
 
 // A backup of release 0.4 names an older version, and has the lease of a roll if it was taken during one. That would

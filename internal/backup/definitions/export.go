@@ -85,7 +85,7 @@ func (e *exporter) cluster() error {
 	if err != nil {
 		return err
 	}
-	// No definition needs a feature of a later version, so the previous release can restore the document.
+	// The previous release can restore the document, unless a definition needs a later feature.
 	e.doc = Document{Rules: uint8(clusterversion.Oldest), Mount: e.Mount, NextJob: info.NextJob, Nodes: map[ids.Node]string{}}
 	members, err := e.View.Members()
 	for _, m := range members {
@@ -260,6 +260,9 @@ func (e *exporter) object(o *state.Object) (keep bool, err error) {
 		var s schedulestate.Schedule
 		if err = wire.Unmarshal(o.Value, &s); s.Job != nil && s.Last.Result == schedulestate.Running {
 			e.scheduled[s.Last.Token] = true
+		}
+		if s.Alone {
+			e.doc.Rules = max(e.doc.Rules, uint8(clusterversion.NestedSchedules.Since))
 		}
 	}
 	return true, err

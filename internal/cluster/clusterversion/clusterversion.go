@@ -50,9 +50,14 @@ type Feature struct {
 // Features lists the features that wait for Newest. Each is a variable of this package, whose comment says what the
 // previous release would do wrong.
 var Features = []Feature{
+	NestedSchedules,
 	NFSUmask,
 	VolumeRules,
 }
+
+// NestedSchedules lets a schedule take snapshots of the volumes inside its own, and store that it must not. A leader of
+// release 0.5 would never delete those snapshots, and would erase that setting.
+var NestedSchedules = Feature{"nested-schedules", Release06, "including or leaving out nested volumes in scheduled snapshots"}
 
 // NFSUmask lets the NFS server announce the attribute mode_umask. After a takeover, release 0.5 would refuse every
 // new file of a client that sends it.

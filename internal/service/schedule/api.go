@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/meta"
@@ -111,11 +112,19 @@ func (s *Server) checkSnapshots(ctx context.Context, req *api.AddScheduleRequest
 		return errs.E(errs.Permission, "", "", "only an administrator may schedule snapshots")
 	case req.Keep < 1 || req.Keep >= meta.MaxSnapshots: // the new one is taken before the oldest is deleted
 		return errs.E(errs.Invalid, "", "", "--snapshot needs --keep with a number from 1 to %d", meta.MaxSnapshots-1)
-	case schedulestate.IsPattern(req.Volume):
-		_, err := matching(ctx, s.cfg.Volumes, req.Volume, req.Alone)
+	}
+	version, err := s.cfg.Store.State.View().Version()
+	if err == nil && req.Alone {
+		err = version.Require(clusterversion.NestedSchedules)
+	}
+	if err != nil {
 		return err
 	}
-	_, err := s.cfg.Volumes.ListSnapshots(ctx, &api.ListSnapshotsRequest{Volume: req.Volume})
+	if schedulestate.IsPattern(req.Volume) {
+		_, err := matching(ctx, s.cfg.Volumes, req.Volume, leavesOutNested(req.Alone, version))
+		return err
+	}
+	_, err = s.cfg.Volumes.ListSnapshots(ctx, &api.ListSnapshotsRequest{Volume: req.Volume})
 	return err
 }
 

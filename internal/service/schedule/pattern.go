@@ -47,6 +47,7 @@ func matching(ctx context.Context, volumes Volumes, pattern string, alone bool) 
 // rotation is one run of a schedule with a pattern.
 type rotation struct {
 	*schedulestate.Schedule
+	alone   bool // see leavesOutNested
 	volumes Volumes
 	current func(context.Context) error // fails unless the retention rule is still the owner's wish
 }
@@ -55,7 +56,7 @@ type rotation struct {
 func (r rotation) run(ctx context.Context) error {
 	listing, cancel := context.WithTimeout(ctx, snapshotLimit)
 	defer cancel()
-	all, err := matching(listing, r.volumes, r.Volume, r.Alone)
+	all, err := matching(listing, r.volumes, r.Volume, r.alone)
 	if err != nil {
 		return err
 	}

@@ -82,7 +82,7 @@ func TestScheduleWithPattern(t *testing.T) {
 	users := &api.Snapshot{Name: "s-0", Taken: timestamppb.New(time.Unix(0, 0))}
 	set := &volumeSet{of: map[string][]*api.Snapshot{"home-busy": {users}, "home-idle": nil, "home-rare": nil, "src": nil}}
 	var changed error
-	r := rotation{&schedulestate.Schedule{Volume: "home-*", Keep: 2, Tag: 7}, set, func(context.Context) error { return changed }}
+	r := rotation{&schedulestate.Schedule{Volume: "home-*", Keep: 2, Tag: 7}, false, set, func(context.Context) error { return changed }}
 	run := func(hour int, want string) error {
 		t.Helper()
 		r.BeginSnapshot(schedulestate.Snapshot{Name: fmt.Sprint("s-", hour), Taken: int64(time.Duration(hour) * time.Hour)})

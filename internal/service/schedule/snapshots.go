@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cluster/clusterversion"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/service/schedulestate"
@@ -41,16 +42,26 @@ func (s *Server) startSnapshot(ctx context.Context, e entry) {
 	})
 }
 
+// leavesOutNested reports whether a schedule takes no snapshots of the volumes inside its own.
+func leavesOutNested(alone bool, v clusterversion.Version) bool {
+	return alone || !v.Has(clusterversion.NestedSchedules)
+}
+
 // rotate takes the run's snapshot and then deletes the expired ones, with the owner's current rights.
 func (s *Server) rotate(ctx context.Context, e *entry) error {
 	ctx = api.WithPeer(ctx, socket.Cred{UID: e.object.Owner})
+	version, err := s.cfg.Store.State.View().Version()
+	if err != nil {
+		return err
+	}
+	alone := leavesOutNested(e.Alone, version)
 	if schedulestate.IsPattern(e.Volume) {
-		return rotation{&e.Schedule, s.cfg.Volumes, func(ctx context.Context) error { return s.unchanged(ctx, e.object) }}.run(ctx)
+		return rotation{&e.Schedule, alone, s.cfg.Volumes, func(ctx context.Context) error { return s.unchanged(ctx, e.object) }}.run(ctx)
 	}
 	ctx, cancel := context.WithTimeout(ctx, snapshotLimit)
 	defer cancel()
 	snap := e.Last.Snapshot
-	if _, err := s.cfg.Volumes.Snapshot(ctx, &api.SnapshotRequest{Volume: e.Volume, Name: snap.Name, Nested: !e.Alone, Taken: timestamppb.New(time.Unix(0, snap.Taken))}); err != nil {
+	if _, err := s.cfg.Volumes.Snapshot(ctx, &api.SnapshotRequest{Volume: e.Volume, Name: snap.Name, Nested: !alone, Taken: timestamppb.New(time.Unix(0, snap.Taken))}); err != nil {
 		return err
 	}
 	list, err := s.cfg.Volumes.ListSnapshots(ctx, &api.ListSnapshotsRequest{Volume: e.Volume})
