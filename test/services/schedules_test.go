@@ -51,9 +51,15 @@ func runSchedule(c *harness.Cluster, name string) {
 }
 
 func scheduleDirectory(c *harness.Cluster) {
+	testenv.Program(c.T, "busybox")
 	c.Q("n1", `mkdir r1 r2; ln -s r1 current; unum schedule add '0 3 29 2 *' --tz UTC --name task --dir current -- touch ran; ln -sfn r2 current`)
 	runSchedule(c, "task")
 	c.QWant("n1", "ls r?/ran; unum schedule list | grep -o '/unum[^ ]*'; unum schedule remove task", "r2/ran\n/unum/q/current")
+
+	c.Q("n1", `for r in r1 r2; do mkdir $r/bin; cp $(command -v busybox) $r/bin/sh; echo $r > $r/release; done; ln -sfn r1 current
+		unum schedule add '0 3 29 2 *' --tz UTC --name rooted --root current -- /bin/sh -c 'read r < /release; echo $r > seen'; ln -sfn r2 current`)
+	runSchedule(c, "rooted")
+	c.QWant("n1", "cat seen; unum schedule remove rooted", "r2")
 }
 
 func scheduleLeftovers(c *harness.Cluster) {

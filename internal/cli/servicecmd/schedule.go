@@ -9,7 +9,9 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/cli/schedulecmd"
+	"github.com/unum-os/unum/internal/cli/submit"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/service/schedule"
 	"github.com/unum-os/unum/internal/service/serviceapi"
@@ -47,9 +49,9 @@ func parseSchedule(table value, dir string) *scheduleItem {
 		table.check(errors.New("the schedule's name is empty"))
 	}
 	if !filepath.IsAbs(spec.Dir) {
-		abs, err := absolute(dir, spec.Dir)
-		table.check(err)
-		spec.Dir = string(abs)
+		abs, err := submit.DirBelow(dir, spec.Dir)
+		table.check(errs.Wrap(err, "find the working directory", ""))
+		spec.Dir = abs
 	}
 	return &scheduleItem{value: table, spec: spec}
 }

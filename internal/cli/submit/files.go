@@ -72,8 +72,16 @@ func (j *job) resolveRoot(ctx context.Context, p *jobapi.Program) error {
 	for key, value := range j.req.Labels {
 		a.Labels = append(a.Labels, jobapi.Label{Key: key, Value: value})
 	}
+	typed := cmp.Or(j.root, p.Getenv(frontend.RootEnv))
 	if err := frontend.ResolveRoot(ctx, &a); err != nil {
 		return err
+	}
+	if j.repeated && inTree(a.Root) && !a.Fixed {
+		abs, err := filepath.Abs(typed)
+		if err != nil {
+			return errs.Wrap(err, "", "--root "+typed)
+		}
+		a.Root = resolveLocalLinks(abs, a.Root, inTree)
 	}
 	if j.root, p.Env = a.Root, a.Program.Env; j.script == nil {
 		j.req.Argv = a.Program.Argv
@@ -120,7 +128,7 @@ func (j *job) resolveDirectory(ctx context.Context, current string) error {
 		if err == nil {
 			dir = resolved
 			if j.repeated {
-				typed = j.resolveLocalLinks(typed, dir)
+				typed = resolveLocalLinks(typed, dir, j.shared)
 			}
 		} else if !elsewhere || inTree(dir) {
 			return errs.E(errs.NotFound, "", "", "the working directory %s does not exist or cannot be entered", dir)

@@ -43,7 +43,7 @@ type job struct {
 	features    []string // values of labels whose keys are not known yet
 	featuresAt  origin
 	dir         []byte // the working directory, if it is not the current one
-	repeated    bool   // a schedule submits it, so links in its directory are followed at each run
+	repeated    bool   // a schedule submits it, so links in its directory and root are followed at each run
 	root        string
 	image       jobapi.Image
 	mounts      []jobstate.Mount

@@ -47,10 +47,29 @@ func (j *job) keepTypedDirectory(p *jobapi.Program) error {
 	}
 	if j.image.Ref != "" && len(j.dir) == 0 { // the image's directory applies unless this one is in /unum
 		resolved, err := filepath.EvalSymlinks(current)
-		p.Cwd = []byte(j.resolveLocalLinks(current, resolved))
+		p.Cwd = []byte(resolveLocalLinks(current, resolved, j.shared))
 		return errs.Wrap(err, "find the working directory", "")
 	}
 	return nil
+}
+
+// DirBelow returns the working directory that a relative path in a file of the directory base gives to a schedule. It
+// keeps the links in base, unless the path leads out of one of them.
+func DirBelow(base, path string) (string, error) {
+	base, err := filepath.Abs(base)
+	if err != nil {
+		return "", err
+	}
+	physical, err := filepath.EvalSymlinks(base)
+	if err != nil {
+		return "", err
+	}
+	typed, physical := filepath.Join(base, path), filepath.Join(physical, path)
+	meant, _ := filepath.EvalSymlinks(physical) // Repeated reports a missing directory
+	if resolved, err := filepath.EvalSymlinks(typed); err != nil || resolved != meant {
+		return physical, nil
+	}
+	return resolveLocalLinks(typed, meant, onSharedFileSystem), nil
 }
 
 // maxLinks is how many symbolic links a path may have, as in the kernel.
@@ -58,12 +77,12 @@ const maxLinks = 40
 
 // resolveLocalLinks returns a path for dir that means the same on all nodes. It resolves only the links of this machine
 // that lead to a shared directory. resolved is dir without any links.
-func (j *job) resolveLocalLinks(dir, resolved string) string {
-	if !j.shared(resolved) {
+func resolveLocalLinks(dir, resolved string, shared func(dir string) bool) string {
+	if !shared(resolved) {
 		return filepath.Clean(dir)
 	}
 	done, rest := "/", dir
-	for links := 0; rest != "" && links < maxLinks && !j.shared(done); {
+	for links := 0; rest != "" && links < maxLinks && !shared(done); {
 		var name string
 		name, rest, _ = strings.Cut(rest, "/")
 		target, err := os.Readlink(filepath.Join(done, name))
