@@ -47,6 +47,14 @@ func TestRemoteVolume(t *testing.T) {
 	c.Must("n2", asGuest("UNUM run sh -c 'seq 400000 > big'"))
 	c.Must("n1", "seq 400000 | cmp - /unum/v/big")
 
+	const runsSleep = `./sleep 60 >/dev/null 2>&1 & echo $! > pid; until test $(cat /proc/$!/comm) = sleep; do :; done`
+	c.Must("n1", asAna("cp /bin/sleep sleep; "+runsSleep))
+	c.FailsWith("n2", asGuest("cp /bin/true sleep"), "Text file busy")
+	c.Must("n1", asAna("kill $(cat pid)"))
+	c.Must("n2", asGuest(runsSleep))
+	c.FailsWith("n1", asAna("cp /bin/true sleep"), "Text file busy")
+	c.Must("n2", asGuest("kill $(cat pid)"))
+
 	name := strings.TrimSpace(c.Must("n1", asAna("UNUM publish big")))
 	c.Must("n2", asGuest("UNUM fetch "+name+" | cmp - big"))
 	c.FailsWith("n2", "UNUM fetch "+name, "that you may read")

@@ -121,6 +121,14 @@ func (c *Client) setAttrIf(ctx context.Context, req vfs.Request, ino ids.Inode, 
 				return vfs.Entry{}, err
 			}
 		}
+		if fh == 0 && server.IsProgram(&first.Attr) { // a handle was checked at its open
+			if _, err = c.leases.ensure(ctx, in, need{mode: server.Write}, nil); err == nil {
+				err = c.refuseRunning(ctx, req, in)
+			}
+			if err != nil {
+				return vfs.Entry{}, err
+			}
+		}
 	}
 	if a.Mask&(meta.SetMtime|meta.SetSize) == meta.SetMtime { // earlier writes to a mapping must not overwrite the new mtime
 		if err := c.kernel.launder(ctx, in, 0); err != nil {

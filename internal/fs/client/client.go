@@ -244,7 +244,7 @@ func Serve(p Peers, of func(ids.Group) *Client) {
 	callback(server.MethodTakeover, func(c *Client) handler { return c.leases.onTakeover }, server.TakeoverReply{Unknown: true})
 	callback(server.MethodMoved, func(c *Client) handler { return c.kernel.onMoved }, server.Empty{})
 	callback(server.MethodWatched, func(c *Client) handler { return c.backlog.events.onWatched }, server.Empty{})
-	callback(server.MethodRuns, func(c *Client) handler { return c.handles.onRuns }, server.RunningReply{})
+	callback(server.MethodRuns, func(c *Client) handler { return c.onRuns }, server.RunningReply{})
 	callback(server.MethodSettle, func(c *Client) handler { return c.flusher.onSettle }, server.Empty{})
 }
 

@@ -119,8 +119,8 @@ type openState struct {
 	kept     bool          // the volume keeps the inode for this session until the last close; see ensureOpen
 	closing  chan struct{} // set while the last close is being reported; closed afterwards
 
-	lingering  int  // how much of count is due to linger
-	notRunning bool // no other node has run the file since the write lease began; see refuseRunning
+	lingering int // how much of count is due to linger
+	run       runState
 }
 
 // awaitClosed waits until no close is being reported, which the leader could mistake for that of a new

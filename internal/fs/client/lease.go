@@ -61,6 +61,7 @@ func (in *inode) uncache() {
 	in.xattr.bare = in.xattr.values != nil && len(in.xattr.values) == 0
 	in.xattr.set(nil, nil)
 	in.target = ""
+	in.open.run.notRunning, in.open.run.notWritten = false, false
 	in.locks.Uncache()
 }
 
@@ -78,7 +79,7 @@ func (lh *leaseHolder) install(in *inode, g server.Grant, attr *meta.Attr, s ses
 	if in.floor.refuses(s.Epoch, g.Seq) {
 		return in.hold.Has(g.Mode)
 	}
-	in.open.notRunning = in.open.notRunning && in.hold.Mode() == server.Write
+	in.open.run.notRunning = in.open.run.notRunning && in.hold.Mode() == server.Write
 	out := in.hold.Grant(g.Mode, g.Seq)
 	switch out {
 	case inodestate.Late:
@@ -100,6 +101,7 @@ func (lh *leaseHolder) install(in *inode, g server.Grant, attr *meta.Attr, s ses
 	if g.Mode == server.Write {
 		lh.inodes.written.add(in.ino)
 	}
+	in.open.run.granted(g)
 	in.xattr.caps = g.Caps
 	if g.Bare && out != inodestate.Again { // else some may have been set here
 		in.xattr.set(nil, noXattrs)

@@ -214,7 +214,7 @@ func (ns *namespace) createLocal(ctx context.Context, req vfs.Request, d *inode,
 		}
 		child.attr, child.names.alone = a, child.used
 		child.hold.Made(d.hold.Epoch())
-		child.open.notRunning = true
+		child.open.run.notRunning, child.open.run.notWritten = true, true
 		ns.inodes.written.add(op.Ino)
 		child.content.extents.Set(nil)
 		child.target, child.xattr.values = op.Target, noXattrs

@@ -43,7 +43,13 @@ func (c *Client) open(ctx context.Context, req vfs.Request, in *inode, flags uin
 		return vfs.Opened{}, errs.NotFound.Err()
 	}
 	in.open.count++ // before the lease is acquired, so that a concurrent recall reports the open
+	in.open.run.opening(req, flags, 1)
 	in.mu.Unlock()
+	defer func() {
+		in.mu.Lock()
+		defer in.mu.Unlock()
+		in.open.run.opening(req, flags, -1)
+	}()
 	writes, cut := flags&accMode != syscall.O_RDONLY, flags&syscall.O_TRUNC != 0
 	n := need{mode: server.Read, open: true, once: true}
 	if writes || cut {
@@ -55,6 +61,11 @@ func (c *Client) open(ctx context.Context, req vfs.Request, in *inode, flags uin
 			in.hold.Pages.OpenWriter()
 		}
 	})
+	if err == nil && (writes || cut) {
+		err = c.refuseRunning(ctx, req, in)
+	} else if err == nil && flags&vfs.OpenExec != 0 {
+		err = c.refuseWritten(ctx, in)
+	}
 	if err == nil && writes {
 		var overstated bool
 		if overstated, err = in.awaitOverstated(ctx); err == nil && overstated && !cut && !req.InProcess && !req.Reentrant() {

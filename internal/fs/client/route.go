@@ -96,14 +96,7 @@ func (t *Tree) GetAttr(ctx context.Context, req vfs.Request, ino ids.Inode) (vfs
 
 // SetAttr changes attributes.
 func (t *Tree) SetAttr(ctx context.Context, req vfs.Request, ino ids.Inode, fh uint64, a vfs.SetAttr) (vfs.Entry, error) {
-	return onWritable(t, ctx, ino, func(c *Client) (vfs.Entry, error) {
-		if a.Mask&meta.SetSize != 0 && fh == 0 { // a handle was checked at its open
-			if err := c.refuseRunning(ctx, req, ino); err != nil {
-				return vfs.Entry{}, err
-			}
-		}
-		return c.SetAttr(ctx, req, ino, fh, a)
-	})
+	return onWritable(t, ctx, ino, func(c *Client) (vfs.Entry, error) { return c.SetAttr(ctx, req, ino, fh, a) })
 }
 
 // Create makes and opens a regular file.
@@ -183,20 +176,12 @@ func (t *Tree) Open(ctx context.Context, req vfs.Request, ino ids.Inode, flags u
 	if t.hidden(ctx, ino) {
 		return vfs.Opened{}, errMirror
 	}
-	changes := flags&(syscall.O_ACCMODE|syscall.O_TRUNC) != 0
-	if changes {
+	if flags&(syscall.O_ACCMODE|syscall.O_TRUNC) != 0 {
 		if err := t.mayChange(ctx, ino); err != nil {
 			return vfs.Opened{}, err
 		}
 	}
-	o, err := on(t, ctx, ino, func(c *Client) (vfs.Opened, error) {
-		if changes {
-			if err := c.refuseRunning(ctx, req, ino); err != nil {
-				return vfs.Opened{}, err
-			}
-		}
-		return c.Open(ctx, req, ino, flags, killPriv)
-	})
+	o, err := on(t, ctx, ino, func(c *Client) (vfs.Opened, error) { return c.Open(ctx, req, ino, flags, killPriv) })
 	o.NoFlush = t.errands.of(req) != nil
 	return o, err
 }

@@ -75,6 +75,16 @@ func (v View) TxNext(id TxID) (_ TxRecord, _ []Op, err error) {
 	return rec, v.s.txChunk(id, &rec, rec.Applied), nil
 }
 
+// TxChunks calls f with each of a transaction's chunks that is not applied.
+func (v View) TxChunks(id TxID, f func([]Op)) (err error) {
+	defer kv.Catch(&err)
+	rec := v.s.txRecord(id)
+	for seq := rec.Applied; seq < rec.Chunks; seq++ {
+		f(v.s.txChunk(id, &rec, seq))
+	}
+	return nil
+}
+
 // OrphanBytes returns the part of Usage.Bytes that belongs to inodes without a name.
 func (v View) OrphanBytes() (bytes uint64, err error) {
 	defer kv.Catch(&err)

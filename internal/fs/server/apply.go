@@ -35,6 +35,7 @@ type mutator struct {
 	grants      *granter
 	guard       *clientGuard
 	opens       *openFiles
+	programs    *programs
 	watches     *watchHub
 	lockWaiters inodeWaiters
 }

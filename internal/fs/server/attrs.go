@@ -57,6 +57,7 @@ func (s *Server) attrs(ctx context.Context, from ids.Node, q *AttrsRequest) (Att
 		if c != nil {
 			room -= a.Alloc
 		}
+		l.programs.noteAlone(q.Session, &g, &a)
 		r.Found = append(r.Found, Found{Grant: g, Attr: a, Content: c})
 	}
 	return r, l.reach.cover(ctx, q.Session, grants...)

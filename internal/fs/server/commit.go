@@ -48,6 +48,9 @@ func (mt *mutator) commit(ctx context.Context, q *ApplyRequest) (ApplyReply, err
 	if err := mt.cfg.State.Fits(slices.Values(q.Ops), c.Quota); err != nil {
 		return ApplyReply{}, err
 	}
+	if err := mt.programs.spare(ctx, q.Session, inos, q.Ops, nil); err != nil {
+		return ApplyReply{}, err
+	}
 	if err := mt.opens.awaitCreates(ctx, q); err != nil {
 		return ApplyReply{}, err
 	}

@@ -29,6 +29,7 @@ type leadership struct {
 	grants    *granter
 	guard     *clientGuard
 	opens     *openFiles
+	programs  *programs
 	watches   *watchHub
 	domains   *lockDomains
 	locks     *lockManager
@@ -62,6 +63,7 @@ func newLeadership(s *Server, term uint64) *leadership {
 	l.grants = &granter{tenure: t, sessions: l.sessions, holds: l.holds, dirs: l.dirs, leases: l.leases, reach: l.reach}
 	l.guard = &clientGuard{tenure: t, sessions: l.sessions, leases: l.leases, clientNode: s.clientNode, asClient: l.asClient}
 	l.opens = newOpenFiles(t, propose, l.sessions, l.leases, l.guard)
+	l.programs = &programs{tenure: t, sessions: l.sessions, leases: l.leases, asClient: l.asClient}
 	l.watches = newWatchHub(t, l.sessions, l.leases, l.guard)
 	l.domains = &lockDomains{tenure: t, propose: propose, lockWaiters: lockWaiters, servers: map[uint64]domainServer{}}
 	l.locks = newLockManager(t, propose, l.sessions, l.leases, l.domains, lockWaiters, takeFromAway)
@@ -72,9 +74,9 @@ func newLeadership(s *Server, term uint64) *leadership {
 	*l.expiry = sessionExpiry{tenure: t, propose: propose, sessions: l.sessions, fences: l.fences, leases: l.leases,
 		reach: l.reach, watches: l.watches, lockWaiters: lockWaiters, lifecycle: l.lifecycle, reports: reports, began: clock.Awake()}
 	l.mutations = &mutator{tenure: t, propose: propose, sessions: l.sessions, holds: l.holds, dirs: l.dirs, leases: l.leases,
-		reach: l.reach, grants: l.grants, guard: l.guard, opens: l.opens, watches: l.watches, lockWaiters: lockWaiters}
+		reach: l.reach, grants: l.grants, guard: l.guard, opens: l.opens, programs: l.programs, watches: l.watches, lockWaiters: lockWaiters}
 	l.tx = &transactions{tenure: t, propose: propose, sessions: l.sessions, holds: l.holds, leases: l.leases, opens: l.opens,
-		watches: l.watches, mutations: l.mutations}
+		programs: l.programs, watches: l.watches, mutations: l.mutations}
 	return l
 }
 

@@ -95,6 +95,8 @@ type Grant struct {
 	Bare bool      `cbor:"4,keyasint,omitempty"` // the inode has no extended attributes: none need be asked for
 	Caps bool      `cbor:"5,keyasint,omitempty"` // it has capabilities, which a change of content takes away
 
+	Alone bool `cbor:"8,keyasint,omitempty"` // no other session has the file open, so MethodRunning would find nothing
+
 	// The request waited for so long, because this node had a conflicting lease. It serves only the balancer.
 	Rival  ids.Node      `cbor:"6,keyasint,omitempty"`
 	Waited time.Duration `cbor:"7,keyasint,omitempty"`

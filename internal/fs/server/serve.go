@@ -98,6 +98,7 @@ func (s *Server) acquire(ctx context.Context, from ids.Node, q *AcquireRequest) 
 			l.leases.markWrittenDir(q.Ino)
 			l.mu.Unlock()
 		}
+		l.programs.noteAlone(q.Session, &r.Grant, &r.Attr)
 		r.Content, err = s.content(ctx, r.Grant, &r.Attr)
 	}
 	if err != nil {
@@ -156,6 +157,7 @@ func (s *Server) lookup(ctx context.Context, from ids.Node, q *LookupRequest) (L
 		}
 		r.Attr, err = s.cfg.State.named(q.Parent, q.Name, &r.Child)
 		if err == nil {
+			l.programs.noteAlone(q.Session, &r.Child, &r.Attr)
 			r.Content, err = s.content(ctx, r.Child, &r.Attr)
 		}
 		if err == nil {

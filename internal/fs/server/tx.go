@@ -107,6 +107,7 @@ type transactions struct {
 	holds     *holdQueue
 	leases    *leaseManager
 	opens     *openFiles
+	programs  *programs
 	watches   *watchHub
 	mutations *mutator
 }
@@ -184,7 +185,11 @@ func (tr *transactions) prepare(ctx context.Context, q *TxRequest) (_ TxReply, e
 		if yield, err := tr.holds.admit(ctx, h, tr.cfg.Group != ids.RootGroup); yield || err != nil {
 			return TxReply{Yield: yield}, err
 		}
-		if h.claim, err = tr.leases.claimMany(ctx, 0, h.inos); err != nil {
+		if h.claim, err = tr.leases.claimMany(ctx, 0, h.inos); err == nil {
+			err = tr.programs.spare(ctx, 0, h.inos, q.Tx.Ops, &h.id)
+		}
+		if err != nil {
+			tr.leases.unclaim(h.claim)
 			tr.holds.remove(h)
 			return TxReply{}, err
 		}

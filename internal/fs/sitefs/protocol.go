@@ -20,7 +20,7 @@ const MethodVolumes = "files.volumes"
 var Methods = []string{server.MethodOpen, server.MethodRenew, server.MethodRenewSet, server.MethodEnd, server.MethodAcquire, server.MethodLookup,
 	server.MethodReadDir, server.MethodSince, server.MethodAttrs, server.MethodExtents, server.MethodXattrs, server.MethodApply, server.MethodLock,
 	server.MethodAwait, server.MethodRelease, server.MethodKeep, server.MethodClosed, server.MethodStat, server.MethodReport, server.MethodGet,
-	server.MethodPut, server.MethodReclaim}
+	server.MethodPut, server.MethodReclaim, server.MethodRunning}
 
 // MethodFlush is server.MethodApply for pending changes, which must not queue behind the requests that wait for them.
 const MethodFlush = "files.flush"
@@ -32,6 +32,7 @@ var Callbacks = map[string]reflect.Type{
 	server.MethodTakeover:   reflect.TypeFor[server.TakeoverRequest](),
 	server.MethodMoved:      reflect.TypeFor[server.MovedRequest](),
 	server.MethodWatched:    reflect.TypeFor[server.WatchedRequest](),
+	server.MethodRuns:       reflect.TypeFor[server.RunningRequest](),
 	server.MethodSettle:     reflect.TypeFor[server.Caller](),
 }
 

@@ -59,6 +59,8 @@ func (m *mount) Call(ctx context.Context, _ ids.Node, method string, req any, en
 		return nil, errs.E(errs.Stale, method, "", "the user's access has ended")
 	case errs.Has(err, errs.Timeout), errs.Has(err, errs.Interrupted):
 		return nil, err
+	case errs.Has(err, errs.NotSupported) && method == server.MethodRunning: // a node on the way runs release 0.5
+		return nil, err
 	case err != nil:
 		return nil, errs.E(errs.Unavailable, method, "", "%s", errs.Line(err))
 	}

@@ -239,7 +239,9 @@ func boot(t *testing.T, disks []*disk.Mem, b *blocks, options ...func(*Manager))
 }
 
 // program returns an ordinary client with write-back leases, for files with inline content.
-func (c *cluster) program() *inproc.Tree {
+func (c *cluster) program() *inproc.Tree { return inproc.New(c.client()) }
+
+func (c *cluster) client() *client.Tree {
 	tree := client.NewTree(client.Config{Self: 1, Peers: c.nodes[0], Log: c.nodes[0].cfg.Log,
 		Members: func() []ids.Node { return []ids.Node{1} }, Space: func() uint64 { return 1 << 40 }},
 		func(context.Context, ids.Volume) error { return nil })
@@ -248,7 +250,7 @@ func (c *cluster) program() *inproc.Tree {
 	wg.Go(func() { tree.Run(ctx) })
 	c.Cleanup(func() { cancel(); wg.Wait() })
 	testenv.Await(c.T, "a session", tree.Ready)
-	return inproc.New(tree)
+	return tree
 }
 
 // propose appends to the log of a cluster of one node.

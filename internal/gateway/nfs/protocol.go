@@ -188,6 +188,8 @@ var errnoStatus = map[syscall.Errno]status{
 	syscall.EPERM: errPerm,
 	syscall.EROFS: errROFS,
 	syscall.ENXIO: errNXIO,
+
+	syscall.ETXTBSY: errAccess, // NFS has no status for it, and clients retry those that mean busy
 }
 
 // classStatus maps every passing failure to errDelay, which makes the client try again.

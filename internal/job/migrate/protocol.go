@@ -75,6 +75,8 @@ type Tree interface {
 	Pass(ctx context.Context, inos []ids.Inode) error
 	// Inherit lets threads take locks beside those of another node, until drop ends those, or forget.
 	Inherit(locks []handoff.Lock, is func(thread uint32) bool) (drop func(context.Context) error, forget func())
+	// Runs keeps writers away from the programs of restored threads.
+	Runs(programs []ids.Inode, is func(thread uint32) bool)
 	// Stays and Arriving give a restored job's inotify watches the events that it has missed; see watch.Service.
 	Stays(job ids.Job, self ids.Node) []change.Stay
 	Arriving(job ids.Job, left clock.Instant, stays []change.Stay, has func(pid int) bool) (restored func())

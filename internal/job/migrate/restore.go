@@ -199,6 +199,9 @@ func (s *Restore) make(ctx context.Context, fetch func(context.Context) error) e
 	} else if err == nil {
 		s.restored, err = living(holds.Here), holds.Same(&p.Holds)
 	}
+	if err == nil && m.cfg.Tree != nil && len(holds.Programs) > 0 {
+		m.cfg.Tree.Runs(holds.Programs, func(thread uint32) bool { return s.inJob(int(thread)) })
+	}
 	if err == nil && s.j.Record().Local.Limits.Bind {
 		err = p.Holds.Repin(s.job.Shim)
 	}

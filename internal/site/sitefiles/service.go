@@ -144,7 +144,9 @@ func (s *Service) deliver(ctx context.Context, to ids.Node, method string, from 
 	}
 	ctx, cancel := c.Bound(ctx)
 	defer cancel()
-	if _, err := s.cfg.RPC.Call(ctx, to, deliverPrefix+method, delivery{from.ID(), *c}, nil, &r); err != nil {
+	if _, err := s.cfg.RPC.Call(ctx, to, deliverPrefix+method, delivery{from.ID(), *c}, nil, &r); errs.Has(err, errs.NotSupported) && method == server.MethodRunning {
+		return sitefs.NewReply(nil, nil, err) // that node runs release 0.5
+	} else if err != nil {
 		return sitefs.NewReply(nil, nil, outage(err))
 	}
 	return r

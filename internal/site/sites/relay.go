@@ -9,6 +9,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/site/sitelink"
 )
 
 // RelayPrefix begins the methods by which a node has the leader call a site: relayRequest -> the encoded reply. Each has
@@ -32,7 +33,8 @@ func Serve[Q, R any](s *Service, method string, f func(context.Context, *Link, *
 	})
 }
 
-// Call calls a site from any storage node, once. Class NotFound: the link has ended.
+// Call calls a site from any storage node, once. Class NotFound: the link has ended. Class NotSupported: that site, or this
+// cluster's leader, lacks the method.
 func (s *Service) Call(ctx context.Context, to ids.Link, method string, request, reply any) error {
 	leader, _ := s.cfg.State.Group().Leader()
 	if leader == 0 {
@@ -60,6 +62,9 @@ func (s *Service) relay(method string) {
 			return nil, nil, errs.E(errs.Unavailable, "reach site", p.link.Name, "%s", errs.Line(err))
 		}
 		reply, err := session.Forward(ctx, method, q.Request)
+		if sitelink.RemoteClass(err) == errs.NotSupported {
+			err = errs.E(errs.NotSupported, "", "", "%s", errs.Line(err))
+		}
 		return reply, nil, err
 	})
 }

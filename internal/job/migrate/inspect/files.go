@@ -174,6 +174,8 @@ func (s *surveyor) use(p *process, link string, fd int) error {
 		if fd >= 0 {
 			f.Overwrites = f.Write && !appends(p, fd)
 			s.Open = append(s.Open, handoff.Descriptor{PID: p.pid, FD: fd, Ino: ids.Inode(f.Ino)})
+		} else if link == "exe" {
+			s.Programs = append(s.Programs, ids.Inode(f.Ino))
 		}
 	case !f.Nameless && (f.isSSSDCache() || s.keeps(path) && format == unix.S_IFREG && f.IsJVMCounters()):
 		f.Place, f.Nameless, st.Nlink = Copied, true, 0

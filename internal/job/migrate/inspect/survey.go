@@ -5,6 +5,7 @@ import (
 	"path/filepath"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/fs/handoff"
 	"github.com/unum-os/unum/internal/job/jobapi"
@@ -86,6 +87,7 @@ type Survey struct {
 	Multipath   bool                 `cbor:"-"` // it listens with Multipath TCP
 	Here        map[int]int          `cbor:"-"` // the processes' numbers on the node, by PIDs
 	Open        []handoff.Descriptor `cbor:"-"` // of files in the tree
+	Programs    []ids.Inode          `cbor:"-"` // the files in the tree that it executes
 	TwoWayPipes int                  `cbor:"-"` // see criu.Images.TwoWayPipes
 	Aliases     []Alias              `cbor:"-"` // its descriptors of /dev/tty
 	// Tied says why the job may miss this machine although it can move; "": nothing shows that.
