@@ -26,6 +26,9 @@ func (c *call) mayBeMoving() bool {
 	if strings.HasPrefix(agent, "aws-cli/") { // from version 2 on it names its command
 		return !strings.Contains(agent, "command") || strings.Contains(agent, "s3.mv")
 	}
+	if strings.HasPrefix(agent, "aws-sdk-go/") { // s5cmd has no name of its own, and deletes only with DeleteObjects
+		return c.r.Method != http.MethodDelete
+	}
 	return agent == "" // s3cmd
 }
 

@@ -35,6 +35,13 @@ func TestMoveOntoItselfWithNewMetadataKeepsTheObject(t *testing.T) {
 		}
 	}
 
+	const s5cmd = "User-Agent: aws-sdk-go/1.44.298 (go1.23.4; linux; amd64)"
+	f.put("k", "x")
+	copyOntoItself("k", s5cmd)
+	f.want("200", "POST /b?delete", "<Delete><Object><Key>k</Key></Object></Delete>", s5cmd)
+	f.holds("k", "x")
+	f.want("204", "DELETE /b/k", "", s5cmd) // another program with that library
+
 	f.put("d/", "")
 	copyOntoItself("d/", mv)
 	f.want("InvalidRequest", "DELETE /b/d/", "", mv)
