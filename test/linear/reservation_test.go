@@ -94,6 +94,15 @@ func TestReservation(t *testing.T) {
 			s.must(s.locked.Close())
 			s.expect(s.silent, "w/done", "new", 0, time.Second)
 		},
+		"a successor that only reads costs nothing": func(s *silence) {
+			heal := s.silent.Cut()
+			s.other.Mount().TakesOver.Store(true)
+			s.expect(s.other, "w/thesis", "old", 0, takeover)
+			heal()
+			s.AwaitSessions()
+			s.expect(s.other, "w/thesis", "new", 0, takeover)
+			s.must(s.locked.Close())
+		},
 		"the reservation ends once": func(s *silence) {
 			s.silent.PowerOff(0)
 			time.Sleep(server.Reservation + takeover)

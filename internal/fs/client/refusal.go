@@ -73,7 +73,7 @@ func (lr *lossRecovery) mayOpen() error {
 // reconcile prepares the session s, which was away, to resume, or else gives it up. After an error the leader asks again.
 func (lr *lossRecovery) reconcile(s session.State, q *server.TakeoverRequest) (err error) {
 	volume, _ := lr.cfg.Group.Volume()
-	f := authors.Facts{Losses: q.LossOf(), Fences: q.Fences, LocksElsewhere: lr.cfg.authors.LockedBesides(volume)}
+	f := authors.Facts{Losses: q.LossOf(), Fences: q.Fences, Reserved: q.Reserved, LocksElsewhere: lr.cfg.authors.LockedBesides(volume)}
 	if len(f.Losses) > 0 || f.Fences.Index != 0 {
 		if f.Running, err = lr.cfg.authors.Running(); err != nil {
 			return err

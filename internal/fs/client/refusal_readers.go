@@ -9,11 +9,11 @@ import (
 	"github.com/unum-os/unum/internal/fs/meta"
 )
 
-// A job keeps its additions to a file that other nodes have only read during an outage. A reader that took the file
-// for complete may replace it after the additions have arrived, so the node also saves a copy.
+// Some changes stay although other nodes have read the file without them during an outage (see authors.Verdict.Late). A reader that
+// took the file for complete may replace it after the changes have arrived, so the node also saves a copy.
 
-const whyLate = "another node read these files during an outage, without a job's last additions. " +
-	"The additions have been written since; this copy matters only if that reader has replaced a file"
+const whyLate = "another node read these files during an outage, without their last changes. " +
+	"The changes have been written since; this copy matters only if that reader has replaced a file"
 
 // connected returns authors.Facts.Connected.
 func (lr *lossRecovery) connected(losses map[ids.Inode]meta.Loss) map[*authors.Author]bool {
@@ -46,7 +46,7 @@ func (lr *lossRecovery) reportLate(s ids.Session, inos []ids.Inode, copies []*re
 	if len(inos) == 0 {
 		return
 	}
-	lr.cfg.Log.Warn("other nodes have read files during the outage without the last additions of jobs here",
+	lr.cfg.Log.Warn("other nodes have read files during the outage without the last changes of programs here",
 		"files", len(inos), "inode", uint64(inos[0]), "path", lr.inodes.path(lr.inodes.get(inos[0])))
 	var files []lostfound.File
 	for _, r := range copies {

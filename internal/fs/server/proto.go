@@ -525,6 +525,8 @@ type TakeoverRequest struct {
 
 	Losses map[meta.Loss][]ids.Inode `cbor:"7,keyasint,omitempty"`
 	Fences meta.Fences               `cbor:"8,keyasint"`
+	// Reserved says that only successors have caused the Losses.
+	Reserved bool `cbor:"9,keyasint,omitempty"`
 }
 
 // LossOf returns Losses by inode.

@@ -70,6 +70,12 @@ func (st *sessionTable) reservedFor(ss *session) time.Duration {
 	return 0
 }
 
+// hasOnlyMetSuccessors reports whether all that a session has lost was taken within its reservation. Until the upgrade is
+// finalized, any program on a node of release 0.5 may have done that. The caller holds tenure.mu.
+func (st *sessionTable) hasOnlyMetSuccessors(a *detachedSession) bool {
+	return a.away && a.ss.losesInPart() && st.reservedFor(a.ss) > 0 && st.cfg.rules() > meta.Rules05
+}
+
 type callerKey struct{}
 
 // withCaller tells the waits of a request whose it is.

@@ -253,7 +253,7 @@ func (se *sessionExpiry) askToResume(a *detachedSession) error {
 	}
 	se.mu.Lock()
 	req := TakeoverRequest{Caller: se.callerFor(a.ss.id), Limit: takeoverPage, Away: a.away,
-		Losses: map[meta.Loss][]ids.Inode{}, Fences: fences}
+		Losses: map[meta.Loss][]ids.Inode{}, Fences: fences, Reserved: se.sessions.hasOnlyMetSuccessors(a)}
 	for ino, loss := range a.losses {
 		if ino != reservationOver {
 			req.Losses[loss] = append(req.Losses[loss], ino)

@@ -2,6 +2,7 @@ package memcluster
 
 import (
 	"context"
+	"math"
 	"os"
 	"path"
 	"strings"
@@ -20,6 +21,8 @@ import (
 type Mount struct {
 	requests atomic.Uint64 // also numbers the owners of locks
 	ended    chan struct{}
+	// TakesOver makes all requests those of a gateway that has taken a floating address.
+	TakesOver atomic.Bool
 
 	mu      sync.Mutex
 	daemon  *daemon
@@ -76,7 +79,11 @@ func send[R any](m *Mount, r request[R]) (R, error) {
 		replies := make(chan reply, 1)
 		go func() {
 			req, answered := d.memory.Request(unique, resent)
-			value, err := r(d.ctx, d.node.Files(), req)
+			ctx := d.ctx
+			if m.TakesOver.Load() {
+				ctx = vfs.TakingOver(ctx, math.MaxInt64)
+			}
+			value, err := r(ctx, d.node.Files(), req)
 			answered()
 			replies <- reply{value, err}
 		}()

@@ -25,7 +25,12 @@ func TestJudge(t *testing.T) {
 		harmed []*Author
 		doubt  bool
 		locks  bool // in another volume
+		early  bool // within the reservation
 	}{
+		"successor reads":           {uses: []Use{{Outside, 1, Changer | Rewriter}, {step, 1, 0}, {c, 1, Changer}}, loss: meta.Seen, early: true},
+		"successor reads its own":   {uses: []Use{{a, 1, Changer}, {Outside, 2, Changer}}, fence: 2, loss: meta.Seen, early: true, jobs: []ids.Job{1}, inodes: []ids.Inode{1}},
+		"successor writes":          {uses: []Use{{Outside, 1, Changer}}, loss: meta.Taken, early: true, inodes: []ids.Inode{1}, harmed: outside},
+		"orderer's log is read":     {uses: []Use{{Orderer, 1, Changer}}, loss: meta.Seen, early: true, inodes: []ids.Inode{1}, harmed: []*Author{Orderer}},
 		"neighbours":                {uses: []Use{{a, 1, Changer}, {b, 2, Changer}, {Outside, 3, Changer}, {opaque, 4, Changer}}, fence: 2, jobs: []ids.Job{1}, inodes: []ids.Inode{1}},
 		"earlier incarnation":       {uses: []Use{{a, 1, Changer}}, fence: 1},
 		"step":                      {uses: []Use{{step, 1, Changer}}, fence: 1, jobs: []ids.Job{6}, inodes: []ids.Inode{1}},
@@ -55,7 +60,7 @@ func TestJudge(t *testing.T) {
 		"local lock taken":          {uses: []Use{{local, 1, Locker}}, loss: meta.Unlocked, harmed: []*Author{local}},
 		"nobody's lock taken":       {loss: meta.Unlocked, doubt: true},
 	} {
-		f := Facts{Connected: map[*Author]bool{c: true}, LocksElsewhere: x.locks, Uses: x.uses, Dirty: map[ids.Inode]bool{}, Running: []*Author{a, b, c}}
+		f := Facts{Connected: map[*Author]bool{c: true}, LocksElsewhere: x.locks, Reserved: x.early, Uses: x.uses, Dirty: map[ids.Inode]bool{}, Running: []*Author{a, b, c}}
 		for _, u := range x.uses {
 			f.Dirty[u.Ino] = f.Dirty[u.Ino] || u.Role&Changer != 0
 		}

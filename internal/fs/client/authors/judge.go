@@ -16,6 +16,8 @@ type Facts struct {
 	Losses  map[ids.Inode]meta.Loss
 	Fences  meta.Fences
 	Running []*Author
+	// Reserved says that the session's reservation has lasted, so that only successors have used its files.
+	Reserved bool
 
 	LocksElsewhere bool             // see Registry.LockedBesides
 	Connected      map[*Author]bool // jobs with sockets, among the users of inodes that were seen
@@ -92,7 +94,7 @@ func Judge(f *Facts) (Verdict, error) {
 		}
 	}
 	c.Late = slices.DeleteFunc(c.Late, func(ino ids.Inode) bool { return c.Inodes[ino] })
-	c.Closed = slices.DeleteFunc(slices.Clone(c.Late), func(ino ids.Inode) bool { return isStream(c.of[ino]) })
+	c.Closed = slices.DeleteFunc(slices.Clone(c.Late), func(ino ids.Inode) bool { return isStream(c.of[ino]) && !has(c.of[ino], Rewriter) })
 	return c.Verdict, c.doubt
 }
 
@@ -117,7 +119,7 @@ func has(uses []Use, r Role) bool {
 func (c *closure) lose(ino ids.Inode, loss meta.Loss) {
 	uses := c.of[ino]
 	switch {
-	case loss == meta.Seen && c.facts.Dirty[ino] && c.mayArriveLate(uses):
+	case loss == meta.Seen && c.facts.Dirty[ino] && (c.isBystanders(uses) || c.mayArriveLate(uses)):
 		c.Late = append(c.Late, ino)
 	case c.facts.Dirty[ino]:
 		c.refuseInode(ino, taken)
@@ -134,6 +136,12 @@ func (c *closure) lose(ino ids.Inode, loss meta.Loss) {
 
 // isStream reports whether a file is like a job's output, which no reader can take for complete.
 func isStream(uses []Use) bool { return has(uses, Writer) && !has(uses, Closer) }
+
+// isBystanders reports whether an inode's changes stay because the reader has only passed the reservation to replace somebody else.
+// The fence refuses those of a replaced job, but an orderer has none.
+func (c *closure) isBystanders(uses []Use) bool {
+	return c.facts.Reserved && has(uses, Changer) && !slices.ContainsFunc(uses, func(u Use) bool { return u.Author == Orderer || u.Author.Check() != nil })
+}
 
 // mayArriveLate reports whether an inode's changes may be committed although another node has read it without them.
 // To the reader it must look as if the job had been slower.
