@@ -109,7 +109,7 @@ func (c *clientParts) openUserFiles(u *usermount.User, kept *fusefs.Keep) (*user
 func (c *clientParts) openOffline(u *usermount.User, files *client.Tree, memory *fusefs.Memory) (*offline.Tree, error) {
 	return offline.New(offline.Config{
 		Probe:  func(ctx context.Context) error { return usermount.ProbeServers(ctx, c.ep, c.catalog) },
-		Client: files, Memory: memory, WeakDelay: c.cfg.WeakLink, User: u.Name, Machine: c.cfg.Hostname, Log: c.log("offline"),
+		Client: files, Memory: memory, Clock: c.clocks.Cluster(), WeakDelay: c.cfg.WeakLink, User: u.Name, Machine: c.cfg.Hostname, Log: c.log("offline"),
 		FS: c.cfg.FS, Dir: c.cfg.dir().Join(datadir.DirOffline, fmt.Sprint(u.UID)),
 		Limit: c.cache.Limit, Reserve: func(bytes int64) { c.cache.Reserve("offline", bytes) },
 		Deleted: c.catalog.Deleted,

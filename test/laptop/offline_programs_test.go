@@ -30,3 +30,17 @@ func TestOfflineMakeAndMercurial(t *testing.T) {
 	anaSees(c, "n1", "work/h", "hg log -r b -T '{desc}'", "C")
 	c.Prints(laptop, "UNUM conflicts --json", "[]")
 }
+
+// TestOfflineEditOnASlowClock starts a laptop without a network, so that it cannot measure the cluster's time.
+func TestOfflineEditOnASlowClock(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Laptop)
+	t.Parallel()
+	c, laptop := harness.UpWithClient(t, 1)
+	c.OfflineVolume("work", `echo old > in; printf 'out: in\n\tcp in out\n' > Makefile; make`, laptop)
+	c.Lab("clock", laptop, "-24h")
+	c.GoOffline(laptop, "work")
+	c.Lab("kill", laptop)
+	c.Lab("start", laptop)
+	c.AwaitOffline(laptop, "work", "offline")
+	anaSees(c, laptop, "work", "echo new > in; make -s; cat out", "new")
+}

@@ -19,6 +19,7 @@ type Corrected struct {
 type correction struct {
 	offset time.Duration // of the reference from the machine's time of day
 	day    time.Duration // of the machine's time of day from its boot-time clock, at that moment
+	guess  bool          // it comes from NotBefore
 }
 
 // NewCorrected returns an estimate that is based on c.
@@ -63,10 +64,19 @@ func (c *Corrected) Stepped() <-chan struct{} { return c.stepped }
 func (c *Corrected) Correct(least, most time.Duration) {
 	_, day := c.read()
 	var offset time.Duration
-	if r := c.last.Load(); r != nil && r.step(day) == 0 {
+	if r := c.last.Load(); r != nil && r.step(day) == 0 && !r.guess {
 		offset = r.offset
 	}
-	c.last.Store(&correction{min(max(offset, least), most), day})
+	c.last.Store(&correction{offset: min(max(offset, least), most), day: day})
+}
+
+// NotBefore says that the reference has already shown t. Until the first measurement, the estimate continues from there
+// if the machine's clock is behind.
+func (c *Corrected) NotBefore(t time.Time) {
+	if r := c.last.Load(); (r == nil || r.guess) && c.Wall().Before(t) {
+		wall, day := c.read()
+		c.last.CompareAndSwap(r, &correction{offset: t.Sub(wall), day: day, guess: true})
+	}
 }
 
 // Unreachable says that a measurement has failed. If the machine's time of day has been set since the last one, that
@@ -90,3 +100,12 @@ func Cluster() time.Time {
 	}
 	return Wall()
 }
+
+// OfCluster is the Clock whose time of day is Cluster.
+type OfCluster struct{}
+
+// Now implements Clock.
+func (OfCluster) Now() Instant { return Now() }
+
+// Wall implements Clock.
+func (OfCluster) Wall() time.Time { return Cluster() }

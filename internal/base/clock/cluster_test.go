@@ -21,7 +21,10 @@ func TestCorrected(t *testing.T) {
 		want time.Duration
 	}{
 		{"before a measurement", func() {}, 10 * time.Hour},
+		{"the newest file is older", func() { c.NotBefore(time.Unix(0, 0)) }, 10 * time.Hour},
+		{"it is newer", func() { c.NotBefore(time.Unix(11*3600, 0)); c.NotBefore(time.Unix(12*3600, 0)) }, 12 * time.Hour},
 		{"a right clock is used as it is", func() { c.Correct(-ms, 3*ms) }, 10 * time.Hour},
+		{"a measurement counts more", func() { c.NotBefore(time.Unix(12*3600, 0)) }, 10 * time.Hour},
 		{"setting it changes nothing", func() { machine.wall = time.Hour }, 10 * time.Hour},
 		{"a wrong clock", func() { <-c.Stepped(); c.Correct(9*time.Hour, 9*time.Hour+ms) }, 10 * time.Hour},
 		{"a vague measurement", func() { c.Correct(0, 20*time.Hour) }, 10 * time.Hour},

@@ -51,6 +51,9 @@ type Config struct {
 	Conflicted func(volume string, added int)
 	// Probe makes one round trip to the nearest storage node.
 	Probe func(context.Context) error
+	// Clock is the source of clock.Cluster. It is told the times of the cached files, so that an edit is newer than those
+	// even if the machine starts without a network and its own clock is behind.
+	Clock *clock.Corrected
 	// WeakDelay is the round trip from which the link is weak. With 0, it never is.
 	WeakDelay time.Duration
 	FS        disk.FS

@@ -73,6 +73,7 @@ func openVolume(t *Tree, id ids.Volume, left []*fusefs.Slot) (v *volume, err err
 	if err != nil {
 		return nil, err
 	}
+	cfg.Clock.NotBefore(v.local.NewestChange())
 	v.local.Name(cfg.Volumes()[id].Name)
 	if v.resumes = len(left) > 0; v.restore(left) && v.local.Connect() { // strict until the link proves to be down
 		v.coherent = true
