@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/job/migrate/criu"
@@ -149,4 +150,20 @@ func TestRemoteVolumeBehaves(t *testing.T) {
 	c.Must("n2", "UNUM user add ana --uid 1000")
 	c.Must("n1", "UNUM site grant b --user ana")
 	behave.Check(c, behave.View{Node: "n2", Dir: "/unum/@/sites/.users/1000/a/v/d", Stored: "/unum/v/d", AsUser: true, Differences: []string{"client"}}, "n1")
+}
+
+// The changes of both sites get ascending times, as make needs.
+func TestRemoteVolumeHasOneClock(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Sites)
+	t.Parallel()
+	c := harness.Up(t, 1, "--sites", "2")
+	federate(c, "n1", "n2")
+	c.Lab("clock", "n2", "-30s")
+	harness.Until(t, "the second cluster has the new time", time.Minute, func() bool {
+		return c.Must("n2", "touch /unum/now; echo -n $(($(date +%s) - $(stat -c %Y /unum/now) > 20))") == "1"
+	})
+	c.Must("n1", asAna("touch before"))
+	c.Must("n2", asGuest("echo new > written; touch touched"))
+	c.Must("n1", asAna("touch after"))
+	c.Prints("n1", "cd /unum/v; echo $(ls -tr)", "before written touched after")
 }

@@ -85,13 +85,22 @@ func (c *Client) setAttrIf(ctx context.Context, req vfs.Request, ino ids.Inode, 
 	if err != nil {
 		return vfs.Entry{}, err
 	}
+	if c.cfg.Time != nil {
+		t := c.cfg.stamp()
+		if a.Now&meta.SetAtime != 0 {
+			a.Atime = t
+		}
+		if a.Now&meta.SetMtime != 0 {
+			a.Mtime = t
+		}
+	}
 	if a.Mask&meta.SetUid != 0 && a.Uid != first.Attr.Uid {
 		if err := c.writer.admitOwner(ctx, req, ino, a.Uid); err != nil {
 			return vfs.Entry{}, err
 		}
 	}
 	if first.Attr.Mode&syscall.S_IFMT == syscall.S_IFDIR {
-		op := meta.Op{Kind: meta.OpSetAttr, Ino: ino, Mask: a.Mask &^ meta.KillPriv, Mode: a.Mode, Uid: a.Uid, Gid: a.Gid, Atime: a.Atime, Mtime: a.Mtime, Time: now()}
+		op := meta.Op{Kind: meta.OpSetAttr, Ino: ino, Mask: a.Mask &^ meta.KillPriv, Mode: a.Mode, Uid: a.Uid, Gid: a.Gid, Atime: a.Atime, Mtime: a.Mtime, Time: c.cfg.stamp()}
 		if a.Mask&meta.SetSize != 0 {
 			return vfs.Entry{}, errs.IsDir.Err()
 		}
@@ -151,7 +160,7 @@ func (c *Client) setAttrIf(ctx context.Context, req vfs.Request, ino ids.Inode, 
 				return err
 			}
 		}
-		t := now()
+		t := c.cfg.stamp()
 		if a.Mask&meta.KillPriv != 0 {
 			in.killPriv(p, req)
 		}

@@ -65,6 +65,8 @@ type Kernel interface {
 	Refresh(ctx context.Context, ino ids.Inode) (meta.Attr, error)
 	// CorrectSize is Refresh for a read that has locked pages. It returns the kernel's size once that is want, or has changed.
 	CorrectSize(ctx context.Context, ino ids.Inode, want uint64) (uint64, error)
+	// KnownSize returns the size that the kernel has of a file. A write may call it.
+	KnownSize(ino ids.Inode) (uint64, error)
 	// OverstateSize makes the kernel's size of a file without cached pages slightly larger than size, once the given threads
 	// have run. The channel is nil, or is closed when a read that has locked the added page has been answered.
 	OverstateSize(ino ids.Inode, size uint64, threads []uint32) (stored <-chan struct{})
@@ -97,6 +99,8 @@ type Config struct {
 	Reclaim func(ctx context.Context, need uint64, flush bool) (free uint64)
 	// Quota returns the volume's limits. It must not block, and may be nil.
 	Quota func() quota.Limits
+	// Time returns the time of day of the volume's cluster. Nil means clock.Cluster.
+	Time func() time.Time
 	// IsMirror reports whether a volume is a mirror. It must not block, and may be nil.
 	IsMirror func(ids.Volume) bool
 	// Remote makes a Tree serve the volumes of other sites. It then has no root volume, and can share Memory with a Tree that has.

@@ -578,6 +578,7 @@ func (k kern) Prune([]ids.Inode) error                                   { retur
 func (k kern) Visit(ids.Inode, string) error                             { return nil }
 func (k kern) AwaitWriteBacks(context.Context, ids.Inode) error          { return nil }
 func (k kern) Ending() bool                                              { return false }
+func (k kern) KnownSize(ids.Inode) (uint64, error)                       { return 0, syscall.ESTALE }
 func (k kern) WakeFutexes(ids.Inode)                                     {}
 func (k kern) OverstateSize(ids.Inode, uint64, []uint32) <-chan struct{} { return nil }
 func (k kern) CorrectSize(_ context.Context, _ ids.Inode, want uint64) (uint64, error) {

@@ -247,7 +247,7 @@ func (c *Client) Fallocate(ctx context.Context, req vfs.Request, ino ids.Inode, 
 				}
 				if pending = !punch || grows || !p.Empty(); pending { // otherwise the hole alone sets the times
 					p.Grown = true
-					in.modify(now())
+					in.modify(c.cfg.stamp())
 				}
 				return nil
 			})
@@ -266,7 +266,7 @@ func (c *Client) Fallocate(ctx context.Context, req vfs.Request, ino ids.Inode, 
 			return err
 		}
 	}
-	ops := []meta.Op{{Kind: meta.OpPunch, Ino: ino, Off: off, Len: length, Time: now()}}
+	ops := []meta.Op{{Kind: meta.OpPunch, Ino: ino, Off: off, Len: length, Time: c.cfg.stamp()}}
 	r, _, _, err := c.sess.Apply(ctx, req, s, ops, session.Options{Record: true, Resent: once})
 	if err != nil {
 		return err

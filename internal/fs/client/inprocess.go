@@ -78,7 +78,7 @@ func (t *Tree) Publish(ctx context.Context, ino, dir ids.Inode, name string, old
 	ctx, cancel := t.root.sess.Uninterruptible(ctx, inProcess)
 	defer cancel()
 	return onWritable(t, ctx, dir, func(c *Client) (meta.Attr, error) {
-		link := meta.Op{Kind: meta.OpLink, Ino: ino, Parent: dir, Name: name, Time: now()}
+		link := meta.Op{Kind: meta.OpLink, Ino: ino, Parent: dir, Name: name, Time: c.cfg.stamp()}
 		m := effects{dirs: []*inode{c.inodes.get(dir)}, files: []*inode{c.inodes.get(ino)}, delta: func(d *inode, _ *meta.Result) {
 			d.names.entries[name] = dentry{ino, syscall.S_IFREG}
 		}}

@@ -126,7 +126,7 @@ func (fw *fileWriter) setTag(ctx context.Context, in *inode, name string, value 
 	case in.xattr.values == nil:
 		return nil, false, ctx.Err()
 	}
-	op := meta.Op{Kind: meta.OpSetXattr, Ino: in.ino, Name: name, Value: value, Time: max(now(), in.attr.Ctime+1)}
+	op := meta.Op{Kind: meta.OpSetXattr, Ino: in.ino, Name: name, Value: value, Time: max(fw.cfg.stamp(), in.attr.Ctime+1)}
 	was, exists := in.xattr.values[name]
 	if err := op.JudgeXattr(exists, len(in.xattr.values)); err != nil || !fw.backlog.addName(vfs.Request{}, nil, &op, []*inode{in}, nil) {
 		return nil, false, err

@@ -109,7 +109,7 @@ func (ns *namespace) applyLocal(req vfs.Request, began uint64, op *meta.Op, at [
 	if slices.ContainsFunc(ins, func(in *inode) bool { return !in.mayChange(ns.sess) }) {
 		return false, false, nil
 	}
-	op.Time = now()
+	op.Time = ns.kernel.cfg.stamp()
 	for _, p := range at {
 		d := p.dir
 		e, known := d.names.entries[p.name]

@@ -92,7 +92,7 @@ func (nc *nameCache) lookup(ctx context.Context, req vfs.Request, d *inode, name
 				}
 			}
 		} else {
-			mine := time.Duration(now()-d.changes.Named()).Abs() < time.Second // a node with a fast clock may have set a later time
+			mine := time.Duration(nc.kernel.cfg.stamp()-d.changes.Named()).Abs() < time.Second // a node with a fast clock may have set a later time
 			d.mu.Unlock()
 			if mine && nc.leases.acquireForNames(ctx, d) { // it is this node's turn to change names there
 				continue

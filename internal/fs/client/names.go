@@ -30,7 +30,7 @@ type namespace struct {
 // create creates an inode and counts a lookup. With open, the leader keeps the inode until unpin is called,
 // even if it is removed.
 func (ns *namespace) create(ctx context.Context, req vfs.Request, op meta.Op, open bool) (in *inode, unpin func(), a meta.Attr, err error) {
-	op.Kind, op.Umask, op.Time = meta.OpCreate, req.Umask, now()
+	op.Kind, op.Umask, op.Time = meta.OpCreate, req.Umask, ns.kernel.cfg.stamp()
 	if op.Uid, op.Gid, err = ns.creator(ctx, req); err != nil {
 		return nil, func() {}, a, err
 	}
@@ -263,7 +263,7 @@ func (c *Client) Link(ctx context.Context, req vfs.Request, ino, parent ids.Inod
 		return vfs.Entry{}, errs.TooLong.Err()
 	}
 	in := c.inodes.get(ino)
-	op := meta.Op{Kind: meta.OpLink, Ino: ino, Parent: parent, Name: name, Time: now()}
+	op := meta.Op{Kind: meta.OpLink, Ino: ino, Parent: parent, Name: name, Time: c.cfg.stamp()}
 	if err := c.namespace.checkIntact(ctx, req, &op); err != nil {
 		return vfs.Entry{}, err
 	}
@@ -314,7 +314,7 @@ func (c *Client) Rmdir(ctx context.Context, req vfs.Request, parent ids.Inode, n
 func (ns *namespace) remove(ctx context.Context, req vfs.Request, op meta.Op) error {
 	ctx, cancel := ns.sess.Uninterruptible(ctx, req)
 	defer cancel()
-	op.Time = now()
+	op.Time = ns.kernel.cfg.stamp()
 	ns.writer.removed.Store(int64(clock.Now()))
 	d := ns.inodes.get(op.Parent)
 	m := effects{dirs: []*inode{d}, delta: func(d *inode, _ *meta.Result) {
@@ -381,7 +381,7 @@ func (c *Client) Rename(ctx context.Context, req vfs.Request, parent ids.Inode, 
 		delete(x.names.entries, newName)
 		x.names.complete = false
 	}
-	op := meta.Op{Kind: meta.OpRename, Parent: parent, Name: name, ToParent: newParent, ToName: newName, Flags: flags, Time: now()}
+	op := meta.Op{Kind: meta.OpRename, Parent: parent, Name: name, ToParent: newParent, ToName: newName, Flags: flags, Time: c.cfg.stamp()}
 	if flags&meta.RenameWhiteout != 0 {
 		op.Uid, op.Gid = req.Uid, req.Gid
 	}

@@ -80,7 +80,7 @@ func (c *Client) open(ctx context.Context, req vfs.Request, in *inode, flags uin
 			if killPriv {
 				in.killPriv(p, req)
 			}
-			in.cutTo(p, done, 0, now())
+			in.cutTo(p, done, 0, c.cfg.stamp())
 			c.backlog.events.note(change.Modify, in, fromKernel(req))
 			return nil
 		})

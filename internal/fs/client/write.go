@@ -38,10 +38,13 @@ func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 		return n, err
 	}
 	ctx = c.backlog.unlessRefused(ctx, req)
+	var call *appendCall
 	if w.Append {
-		if err := in.beginAppend(ctx, req, len(data)); err != nil {
+		var err error
+		if call, err = c.kernel.beginAppend(ctx, req, in, off, len(data)); err != nil {
 			return 0, err
 		}
+		defer call.endPart(in)
 	}
 	if err := c.writer.checkSpaceIn(ctx, req, in, len(data)); err != nil {
 		return 0, err
@@ -74,6 +77,9 @@ func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 			}
 			if w.Append {
 				off = in.attr.Size
+			}
+			if err := call.placePart(in, len(data)); err != nil {
+				return err
 			}
 			if err := c.writer.checkQuota(in, p, off, uint64(len(data))); err != nil {
 				return err
@@ -148,7 +154,7 @@ func (fw *fileWriter) put(req vfs.Request, in *inode, p *journal.Pending, done *
 	}
 	in.changes.NoteWrite(len(data))
 	in.attr.Size = max(in.attr.Size, off+uint64(len(data)))
-	in.modify(now())
+	in.modify(fw.cfg.stamp())
 	in.kernel.keeps = in.attr.Size / perAnswer
 	if w.KillPriv {
 		in.killPriv(p, req)

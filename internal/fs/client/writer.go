@@ -132,7 +132,7 @@ func (fw *fileWriter) change(ctx context.Context, req vfs.Request, in *inode, n 
 // stripCaps removes a file's capabilities. The caller stays admitted, because the kernel may have locked a
 // page for its request, which would block a revocation.
 func (fw *fileWriter) stripCaps(ctx context.Context, req vfs.Request, in *inode, s session.State) error {
-	op := meta.Op{Kind: meta.OpRemoveXattr, Ino: in.ino, Name: meta.Capabilities, Mask: meta.KillPriv, Time: now()}
+	op := meta.Op{Kind: meta.OpRemoveXattr, Ino: in.ino, Name: meta.Capabilities, Mask: meta.KillPriv, Time: fw.cfg.stamp()}
 	r, _, _, err := fw.sess.Apply(ctx, req, s, []meta.Op{op}, session.Options{})
 	if err == nil {
 		err = result(op.Kind, &r.Results[0])
@@ -176,3 +176,11 @@ func (in *inode) killPriv(p *journal.Pending, by vfs.Request) {
 
 // now is the time an operation is stamped with.
 func now() int64 { return clock.Cluster().UnixNano() }
+
+// stamp returns the time for a change in the volume.
+func (c *Config) stamp() int64 {
+	if c.Time == nil {
+		return now()
+	}
+	return c.Time().UnixNano()
+}

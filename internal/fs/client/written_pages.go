@@ -36,6 +36,7 @@ func (kc *kernelCache) storePages(ctx context.Context, in *inode, flushing *jour
 			continue
 		}
 		in.hold.Store()
+		in.kernel.appending.revealSize()
 		in.mu.Unlock()
 		err := (*k).StorePages(in.ino, r.Off, r.Parts)
 		in.mu.Lock()

@@ -89,7 +89,7 @@ func (c *Client) SetXattr(ctx context.Context, req vfs.Request, ino ids.Inode, n
 	if len(name) > meta.MaxName || len(value) > meta.MaxXattr {
 		return errs.Range.Err()
 	}
-	op := meta.Op{Kind: meta.OpSetXattr, Ino: ino, Name: name, Value: value, Flags: flags &^ vfs.XattrKillSetgid, Time: now()}
+	op := meta.Op{Kind: meta.OpSetXattr, Ino: ino, Name: name, Value: value, Flags: flags &^ vfs.XattrKillSetgid, Time: c.cfg.stamp()}
 	if flags&vfs.XattrKillSetgid != 0 {
 		op.Mask = meta.KillPriv
 	}
@@ -98,7 +98,7 @@ func (c *Client) SetXattr(ctx context.Context, req vfs.Request, ino ids.Inode, n
 
 // RemoveXattr removes an extended attribute.
 func (c *Client) RemoveXattr(ctx context.Context, req vfs.Request, ino ids.Inode, name string) error {
-	return c.namespace.changeXattr(ctx, req, meta.Op{Kind: meta.OpRemoveXattr, Ino: ino, Name: name, Time: now()})
+	return c.namespace.changeXattr(ctx, req, meta.Op{Kind: meta.OpRemoveXattr, Ino: ino, Name: name, Time: c.cfg.stamp()})
 }
 
 // changeXattr sets or removes an extended attribute, locally or at the leader.
@@ -204,7 +204,7 @@ func (ns *namespace) plainACLLocal(ctx context.Context, req vfs.Request, op meta
 		}
 		in.attr.Mode, _ = op.PlainList(in.attr.Mode)
 		p.Set |= meta.SetMode
-		in.touch(now())
+		in.touch(ns.kernel.cfg.stamp())
 		ns.backlog.events.note(change.Attrib, in, fromKernel(req))
 		in.kernel.keeps = 0 // the kernel must adopt the new mode from its next request
 		return nil

@@ -194,14 +194,14 @@ func setAttr(in *fuse.SetAttrIn, now int64) vfs.SetAttr {
 		s.Mask |= meta.SetAtime
 		s.Atime = nanoseconds(in.Atime, in.Atimensec)
 		if in.Valid&fuse.FATTR_ATIME_NOW != 0 {
-			s.Atime = now
+			s.Atime, s.Now = now, s.Now|meta.SetAtime
 		}
 	}
 	if in.Valid&(fuse.FATTR_MTIME|fuse.FATTR_MTIME_NOW) != 0 {
 		s.Mask |= meta.SetMtime
 		s.Mtime = nanoseconds(in.Mtime, in.Mtimensec)
 		if in.Valid&fuse.FATTR_MTIME_NOW != 0 {
-			s.Mtime = now
+			s.Mtime, s.Now = now, s.Now|meta.SetMtime
 		}
 	}
 	if s.Mask == 0 {

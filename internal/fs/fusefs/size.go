@@ -106,21 +106,21 @@ func (m *Mount) OverstateSize(ino ids.Inode, size uint64, threads []uint32) (sto
 			return nil
 		case <-time.After(pause):
 		}
-		if m.sizeExceeds(ino, at) {
+		if has, err := m.KnownSize(ino); err == nil && has > at {
 			return done
 		}
 	}
 }
 
-// sizeExceeds reports whether the kernel is known to have a larger size of a file.
-func (m *Mount) sizeExceeds(ino ids.Inode, size uint64) bool {
+// KnownSize returns the size that the kernel has of a file. It asks the Tree nothing, and waits for no lock.
+func (m *Mount) KnownSize(ino ids.Inode) (uint64, error) {
 	fd, err := m.openKnown(ino)
 	if err != nil {
-		return false
+		return 0, err
 	}
 	defer unix.Close(fd)
 	has, err := judged(fd, unix.AT_STATX_DONT_SYNC)
-	return err == nil && has.Size > size
+	return has.Size, err
 }
 
 // awaitThreads reports whether each of the threads has slept, ended or made progress within overstateLimit.

@@ -101,6 +101,14 @@ func (k kernel) CorrectSize(ctx context.Context, ino ids.Inode, want uint64) (ui
 	return 0, localcopy.ErrDisconnected
 }
 
+// KnownSize implements client.Kernel.
+func (k kernel) KnownSize(ino ids.Inode) (uint64, error) {
+	if id, ok := k.id(ino); ok {
+		return k.Kernel.KnownSize(id)
+	}
+	return 0, localcopy.ErrDisconnected
+}
+
 // OverstateSize implements client.Kernel. It spares the volumes with a local copy, whose reads may not reach the client.
 func (k kernel) OverstateSize(ino ids.Inode, size uint64, threads []uint32) <-chan struct{} {
 	if k.t.of(ino) != nil {

@@ -36,6 +36,7 @@ type mount struct {
 	owners         idmap.Map
 	name           atomic.Pointer[string] // nil after a restart, until the next lookup
 	storage        *remote.Remote
+	time           *clock.Corrected // of the other site, with which its files are stamped
 	tree           func() vfs.Tree
 	writers        sync.Map // *authors.Author to *writer
 	inherited      bool     // from the previous daemon
@@ -64,6 +65,7 @@ func (s *Service) add(slot *fusefs.Slot) *mount {
 	m := &mount{s: s, slot: slot, number: ids.Volume(slot[slotVolumes].Load() >> 32), volume: ids.Volume(slot[slotVolumes].Load()),
 		account: person(slotAccount), user: person(slotUser)}
 	m.mountKey, m.owners = mountKey{ids.Link(slot[slotLink].Load()), m.account.UID, slot[slotName].Load()}, userfs.Map(m.account, m.user)
+	m.time = clock.NewCorrected(clock.OfCluster{})
 	m.storage = remote.New(remote.Config{RPC: m, Proof: func() principal.Proof { return nil }})
 	m.tree = sync.OnceValue(func() vfs.Tree {
 		return userfs.New(s.files, userfs.Config{Account: m.account, Map: m.owners, User: func() idmap.IDs {
@@ -80,6 +82,7 @@ func (s *Service) add(slot *fusefs.Slot) *mount {
 func (m *mount) configure(c *client.Config) {
 	m.storage.Configure(m.number, c)
 	c.Blocks, c.SetAside, c.Evict = cachedBlocks{c.Blocks, m.s.cfg.Blocks, m.link}, m.save, m.evict
+	c.Time = m.time.Wall
 	c.Members = func() []ids.Node { return []ids.Node{ids.Node(m.number)} }
 }
 

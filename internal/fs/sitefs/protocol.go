@@ -6,6 +6,7 @@ import (
 	"reflect"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/printable"
@@ -85,6 +86,7 @@ type Reply struct {
 	Class   errs.Class `cbor:"3,keyasint,omitempty"`
 	Error   string     `cbor:"4,keyasint,omitempty"`
 	Revoked bool       `cbor:"5,keyasint,omitempty"` // the user no longer has the volume
+	Time    int64      `cbor:"6,keyasint,omitempty"` // of the answering cluster, in Unix nanoseconds
 }
 
 // NewReply encodes the results of a handler.
@@ -92,7 +94,7 @@ func NewReply(body any, status []byte, err error) Reply {
 	if err != nil {
 		return Reply{Class: errs.ClassOf(err), Error: cmp.Or(errs.Line(err), "failed")}
 	}
-	return Reply{Body: wire.MustMarshal(body), Status: status}
+	return Reply{Body: wire.MustMarshal(body), Status: status, Time: clock.Cluster().UnixNano()}
 }
 
 // maxError bounds the bytes that are kept of another site's error.

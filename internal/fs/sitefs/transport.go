@@ -6,7 +6,9 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"time"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
@@ -51,6 +53,7 @@ func (m *mount) Call(ctx context.Context, _ ids.Node, method string, req any, en
 		method = MethodFlush
 	}
 	var r Reply
+	sent := clock.Now()
 	err := cfg.Call(ctx, m.link, method, Call{Client: uint64(cfg.Self)<<numberBits | uint64(m.number-ids.FirstRemote), Limit: Remaining(ctx),
 		Volume: m.volume, User: name, UID: m.user.UID, Body: wire.MustMarshal(m.outgoing(req)), Envelope: envelope}, &r)
 	switch {
@@ -63,6 +66,10 @@ func (m *mount) Call(ctx context.Context, _ ids.Node, method string, req any, en
 		return nil, err
 	case err != nil:
 		return nil, errs.E(errs.Unavailable, method, "", "%s", errs.Line(err))
+	}
+	if r.Time != 0 {
+		least := time.Unix(0, r.Time).Sub(clock.Cluster())
+		m.time.Correct(least, max(least, least+clock.Now().Sub(sent)))
 	}
 	if err = r.Decode(resp); resp == nil {
 		return r.Status, err

@@ -75,7 +75,8 @@ type SetAttr struct {
 	Mode         uint32 // permission bits, 07777
 	Uid, Gid     uint32
 	Size         uint64
-	Atime, Mtime int64 // nanoseconds since 1970; the front end resolves "now"
+	Atime, Mtime int64  // nanoseconds since 1970; the front end resolves "now"
+	Now          uint32 // meta.SetAtime and meta.SetMtime, if that time is "now"; another site's volume has its own clock
 }
 
 // WriteInfo says how a write came about.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strconv"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -33,19 +34,27 @@ func blockedCall(thread int) (number int, args [2]uint64, sleeps bool) {
 	return number, args, err == nil
 }
 
-// WriteCall returns how many calls of the write family a thread has finished, which identifies the one that it is making.
-// writes is false if the thread has ended, or sleeps in another call.
-func WriteCall(thread int) (finished uint64, writes bool) {
-	if number, _, sleeps := blockedCall(thread); sleeps && !slices.Contains(writeCalls, number) {
-		return 0, false
-	}
+// WriteCalls returns how many calls of the write family a thread has finished, which identifies the one that it is making.
+// Asynchronous writes do not count. known is false if the thread has ended.
+func WriteCalls(thread int) (finished uint64, known bool) {
 	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/io", thread))
-	_, line, _ := bytes.Cut(b, []byte("syscw:"))
-	_, err := fmt.Sscan(string(line), &finished)
+	_, line, _ := bytes.Cut(b, []byte("syscw: "))
+	number, _, _ := bytes.Cut(line, []byte("\n"))
+	finished, err := strconv.ParseUint(string(number), 10, 64)
 	return finished, err == nil
 }
 
-var writeCalls = []int{unix.SYS_WRITE, unix.SYS_WRITEV, unix.SYS_PWRITE64, unix.SYS_PWRITEV, unix.SYS_PWRITEV2}
+// SleepsOutsideWrite reports whether a thread sleeps in a call that writes no file, or is an idle worker of io_uring.
+func SleepsOutsideWrite(thread int) bool {
+	if name, _ := os.ReadFile(fmt.Sprintf("/proc/%d/comm", thread)); bytes.HasPrefix(name, []byte("iou-wrk")) { // it makes no calls
+		where, _ := os.ReadFile(fmt.Sprintf("/proc/%d/wchan", thread))
+		return bytes.HasPrefix(where, []byte("io_wq"))
+	}
+	number, _, sleeps := blockedCall(thread)
+	return sleeps && !slices.Contains(writeCalls, number)
+}
+
+var writeCalls = []int{unix.SYS_WRITE, unix.SYS_WRITEV, unix.SYS_PWRITE64, unix.SYS_PWRITEV, unix.SYS_PWRITEV2, unix.SYS_IO_SUBMIT}
 
 // WaitsToTruncate reports whether a thread sleeps on a page that it may be about to cut off. If the kernel does not show
 // the thread's stack, any sleep on a page counts.
