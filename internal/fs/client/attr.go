@@ -7,6 +7,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/change"
+	"github.com/unum-os/unum/internal/fs/client/session"
 	"github.com/unum-os/unum/internal/fs/journal"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
@@ -145,8 +146,10 @@ func (c *Client) setAttrIf(ctx context.Context, req vfs.Request, ino ids.Inode, 
 		}
 	}
 	var e vfs.Entry
+	var s session.State
 	strip := a.Mask&(meta.SetSize|meta.SetUid|meta.SetGid|meta.KillPriv) != 0
 	err = c.writer.change(ctx, req, in, need{strip: strip}, func(p *journal.Pending, done *logEntry) error {
+		s, _ = c.sess.Current()
 		if in.changedBefore(req) {
 			e = c.kernel.entry(req, in)
 			e.Until = 0
@@ -190,8 +193,12 @@ func (c *Client) setAttrIf(ctx context.Context, req vfs.Request, ino ids.Inode, 
 		e.Until = 0 // the kernel applies this reply however late it arrives
 		return nil
 	})
-	if err == nil {
-		in.done()
+	if err != nil {
+		return e, err
+	}
+	in.done()
+	if a.Mask&meta.SetSize != 0 && a.Size > 0 && c.cfg.User == nil { // a laptop's local copy must know the change first
+		err = c.commitIfPartlyKept(ctx, req, s, in, a.Size, 1)
 	}
 	return e, err
 }

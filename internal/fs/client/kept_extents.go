@@ -79,7 +79,7 @@ func (c *contentState) cheaperToFollow() bool {
 }
 
 // partlyKept reports whether the background load of a kept file has begun and not ended. Changes that were lost now
-// would be saved without the file's other content, so Write commits each change before it returns.
+// would be saved without the file's other content, so Write and SetAttr commit each change of content at once.
 func (c *contentState) partlyKept() bool {
 	return c.paging != nil && c.paging.kept && !c.extents.Empty() && !c.extents.Complete()
 }

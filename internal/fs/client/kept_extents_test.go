@@ -292,6 +292,10 @@ func TestWriteIsCommittedWhileExtentsLoad(t *testing.T) {
 	if pendingAfterWrite(vfs.WriteInfo{}) {
 		t.Error("the write is pending although extents are missing")
 	}
+	_, err := c.SetAttr(w.ctx, who, im.ino, fh, vfs.SetAttr{Mask: meta.SetSize, Size: uint64(len(im.content()) - 1)})
+	if w.ok(err); !c.backlog.clean() {
+		t.Error("the truncation is pending although extents are missing")
+	}
 	resume()
 	if w.caughtUp(c, im.ino); !pendingAfterWrite(vfs.WriteInfo{}) {
 		t.Error("the write was committed although all extents are loaded")
