@@ -109,6 +109,8 @@ func (s linkedSite) useOther(other linkedSite) {
 
 	other.c.AwaitSuccess(other.node, harness.AsUID(harness.GuestUID, "cd "+remote+" && grep first f && echo second > f"))
 	s.c.Prints(s.node, "cat "+dir+"/f", "second")
+	s.run("install -o 1000 /bin/echo " + dir) // the latest release cannot say who runs or writes a program
+	other.c.Prints(other.node, harness.AsUID(harness.GuestUID, "cd "+remote+" && ./echo runs && cp /bin/true echo"), "runs")
 
 	blocker := s.run("cd /unum; UNUM submit --exclusive --priority 1 sleep 3600")
 	s.c.AwaitSuccess(s.node, "UNUM why "+blocker+" | grep 'is running'")
