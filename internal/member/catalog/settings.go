@@ -100,9 +100,14 @@ func (cat *Catalog) Settings(v ids.Volume) VolumeSettings {
 	return VolumeSettings{ID: v}
 }
 
+// LayoutCount returns the length of Layouts without copying them.
+func (cat *Catalog) LayoutCount() int { return cat.now.Load().volumes.layouts.Len() }
+
 // Layouts lists the settings for which HasLayout is true, by the volume's number.
 func (cat *Catalog) Layouts() (all []VolumeSettings) {
-	cat.now.Load().volumes.layouts.Ascend(func(r keyed[ids.Volume]) bool {
+	layouts := cat.now.Load().volumes.layouts
+	all = slices.Grow(all, layouts.Len())
+	layouts.Ascend(func(r keyed[ids.Volume]) bool {
 		all = append(all, r.settings)
 		return true
 	})
