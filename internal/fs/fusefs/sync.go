@@ -194,9 +194,8 @@ func (d *syncDevice) startHelper(conn, mount int, minor uint32, memory *Memory) 
 	pass(helperAbort)(openAbort(private))
 	var keep time.Duration
 	if memory != nil {
-		keep = keepFor
+		keep = keepFor * 2 / 3 // whoever runs sync and then starts the daemon must still find the mount
 		pass(guardAbort)(openAbort(minor))
-		pass(guardMemory)(dup(memory.fd))
 	}
 	if err != nil {
 		return errs.Wrap(err, "start", SyncHelper)

@@ -18,13 +18,13 @@ import (
 )
 
 // The helper is a process of its own, so that sync waits while the serving process is dead or stopped. It holds the device
-// and the private connection until the next process has flushed, or for as long as the guard would wait for that process.
+// and the private connection until the next process has flushed, but not for long, because no signal ends that wait.
 
 const (
 	// SyncHelper is the helper's name. Whoever stops the serving process must leave the helper running, so that sync ends.
 	// The other arguments are the mount's number and the serving process.
 	SyncHelper = "unum-sync"
-	// syncEnv makes a program the helper. Its value is the serving process, and the least time in nanoseconds for which
+	// syncEnv makes a program the helper. Its value is the serving process, and the time in nanoseconds for which
 	// the helper waits for an absent one.
 	syncEnv = "UNUM_FUSE_SYNC"
 	// SyncRelief is the signal that makes the helper answer sync itself, and end. Releases must agree on it.
@@ -33,7 +33,7 @@ const (
 	lastWriteLimit = time.Second
 )
 
-// What the helper finds open. If the mount outlives its process, it also has guardAbort and guardMemory.
+// What the helper finds open. If the mount outlives its process, it also has guardAbort, by which the next process knows it.
 const (
 	helperMount = guardMemory + 1 + iota // the private mount
 	helperFuse                           // its connection
@@ -140,13 +140,9 @@ func awaitRelief(server int, keep time.Duration, relief <-chan os.Signal) {
 			return
 		case <-look.C:
 		}
-		limit := guardLook // a tracer stops a process for moments
-		if keep > 0 {
-			limit = max(keep, time.Duration(keptWord(headPatience)))
-		}
 		if !departed(server) && !isHalted(server) {
 			present = clock.Now()
-		} else if clock.Now().Sub(present) > limit+guardLook {
+		} else if clock.Now().Sub(present) > max(keep, guardLook)+guardLook { // a tracer stops a process for moments
 			return
 		}
 	}

@@ -142,7 +142,7 @@ func TestSyncWaitsForAStoppedServer(t *testing.T) {
 	wait(t, "end of the sync", w.returned)
 }
 
-func TestSyncEndsWithThePatience(t *testing.T) {
+func TestSyncGivesUpOnTheServer(t *testing.T) {
 	haltServer(t, "100ms", unix.SIGKILL).beginSync().mustEnd()
 }
 
