@@ -1,6 +1,7 @@
 package process
 
 import (
+	"cmp"
 	"log/slog"
 	"os"
 	"strconv"
@@ -9,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/job/shim"
 	"github.com/unum-os/unum/internal/sys/kernel"
 )
 
@@ -59,7 +61,16 @@ func checkPIDLimit(file string) error {
 	return nil
 }
 
+// highestPage returns the end of the pages whose numbers this kernel gives.
+func highestPage(file string) uint32 {
+	return uint32(cmp.Or(lowPIDLimit(file), allPIDs) / shim.PageSize)
+}
+
+// errPIDLimit returns nil if a limit that cannot be raised still leaves room for some of the cluster's PIDs.
 func errPIDLimit(limit int, cause error) error {
+	if limit/shim.PageSize > shim.OwnNumbers/shim.PageSize {
+		return nil
+	}
 	return errs.E(errs.NotSupported, "", "", "jobs are refused, because kernel.pid_max is only %d and cannot be raised: %v", limit, cause).
 		WithRemedy("on the node's host, sysctl -w kernel.pid_max=%d, and add that setting to /etc/sysctl.d", allPIDs)
 }

@@ -1,6 +1,7 @@
 package process
 
 import (
+	"errors"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/job/shim"
 )
 
 func TestLowPIDLimitIsRaisedOrRefusesJobs(t *testing.T) {
@@ -35,6 +37,13 @@ func TestLowPIDLimitIsRaisedOrRefusesJobs(t *testing.T) {
 		if !errs.Has(err, errs.NotSupported) {
 			t.Errorf("with a low limit that is read-only: %v", err)
 		}
+	}
+	must(unix.Mount("", file, "", unix.MS_BIND|unix.MS_REMOUNT, ""))
+	must(os.WriteFile(file, []byte("1048576\n"), 0o644))
+	must(unix.Mount("", file, "", unix.MS_BIND|unix.MS_REMOUNT|unix.MS_RDONLY, ""))
+	must(errors.Join(checkPIDLimit(file), raisePIDLimit(file, log)))
+	if end := highestPage(file) * shim.PageSize; end != 1048576 {
+		t.Errorf("with a limit that leaves some room, the PIDs end at %d", end)
 	}
 	must(unix.Mount("", file, "", unix.MS_BIND|unix.MS_REMOUNT, ""))
 	must(checkPIDLimit(file))

@@ -173,7 +173,7 @@ func (n *pidPool) trim(ctx context.Context, jobs func() int) {
 		n.mu.Unlock()
 		return
 	}
-	n.spare = slices.Concat(n.spare, n.pages[:surplus]) // a node of release 0.5 with a low pid_max needs the low ones
+	n.spare = slices.Concat(n.spare, n.pages[:surplus]) // a node with a low pid_max needs the low ones
 	spare, heard := n.spare, make(chan struct{})
 	n.pages, n.heard, n.asked = n.pages[surplus:], heard, time.Now()
 	n.mu.Unlock()
@@ -237,7 +237,7 @@ func (n *pidPool) moreLocked(ctx context.Context, pages int) {
 	heard := make(chan struct{})
 	n.heard, n.asked = heard, time.Now()
 	n.wg.Go(func() {
-		own, err := n.grant.GrantPIDs(ctx, uint32(pages), allPIDs/shim.PageSize)
+		own, err := n.grant.GrantPIDs(ctx, uint32(pages), highestPage(pidLimitFile()))
 		n.mu.Lock()
 		defer n.mu.Unlock()
 		if err == nil {
