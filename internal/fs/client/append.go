@@ -63,7 +63,7 @@ func (kc *kernelCache) beginAppend(ctx context.Context, req vfs.Request, in *ino
 	if req.InProcess || call == nil && n < splitFrom && !inherited {
 		return nil, nil
 	}
-	contested := call != nil && (call.recalled != 0 || in.hold.Mode() != server.Write)
+	contested := call != nil && (call.recalled != 0 || in.hold.Mode() != server.Write || call.leaves != in.attr.Size)
 	in.mu.Unlock()
 	finished, counted := procinfo.WriteCalls(int(req.Pid))
 	var reached, known bool

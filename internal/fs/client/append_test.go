@@ -73,8 +73,8 @@ func TestSplitAppendsStayWhole(t *testing.T) {
 		"io_uring":       {1000, 1, 200, ringWritev},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if _, err := x.writev(-1, [][]byte{{0}}); err == unix.EPERM || err == unix.ENOSYS {
-				t.Skip("io_uring is disabled:", err)
+			if name == "io_uring" {
+				skipWithoutRings(t)
 			}
 			w := newWorld(t)
 			mounts := []*mounted{w.mount(w.client(1)), w.mount(w.client(2))}
@@ -109,6 +109,32 @@ func TestSplitAppendsStayWhole(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// Nothing counts a worker's calls, so its next append looks like a further part, which must follow the previous one.
+func TestRingAppendAfterAGateway(t *testing.T) {
+	w := newWorld(t)
+	m := w.mount(w.client(1))
+	ino, fh := w.file(m.Client, "log")
+	f, err := os.OpenFile(filepath.Join(m.dir, "log"), os.O_WRONLY|os.O_APPEND, 0)
+	w.ok(err)
+	defer f.Close()
+	runtime.LockOSThread()
+	skipWithoutRings(t)
+	for range 3 {
+		if n, err := ringWritev(int(f.Fd()), [][]byte{make([]byte, splitFrom)}); n != splitFrom {
+			t.Fatalf("%d bytes are written, %v", n, err)
+		}
+		_, err = m.Client.Write(w.ctx, inProcess, ino, fh, 0, []byte("x"), vfs.WriteInfo{Append: true})
+		w.ok(err)
+		m.Client.Replied(vfs.OpWrite, ino)
+	}
+}
+
+func skipWithoutRings(t *testing.T) {
+	if _, err := ringWritev(-1, [][]byte{{0}}); err == unix.EPERM || err == unix.ENOSYS {
+		t.Skip("io_uring is disabled:", err)
 	}
 }
 

@@ -126,7 +126,9 @@ func (kc *kernelCache) knows(ino ids.Inode) bool {
 // entry builds the attributes for a reply, with their cache timeout. The caller holds in.mu.
 func (kc *kernelCache) entry(req vfs.Request, in *inode) vfs.Entry {
 	e := vfs.Entry{Attr: in.attr}
-	in.kernel.appending.revealSize()
+	if !req.InProcess {
+		in.kernel.appending.revealSize()
+	}
 	in.kernel.linked = in.kernel.linked && !in.holds(kc.sess, server.Read)
 	for _, p := range []*journal.Pending{in.changes.Flushing, in.changes.Pending} {
 		if p != nil { // overwritten or new: known when it is flushed, new is likely

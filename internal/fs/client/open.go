@@ -45,20 +45,23 @@ func (c *Client) open(ctx context.Context, req vfs.Request, in *inode, flags uin
 	in.open.count++ // before the lease is acquired, so that a concurrent recall reports the open
 	in.open.run.opening(req, flags, 1)
 	in.mu.Unlock()
+	writer := false
 	defer func() {
 		in.mu.Lock()
 		defer in.mu.Unlock()
-		in.open.run.opening(req, flags, -1)
+		if in.open.run.opening(req, flags, -1); writer {
+			in.open.run.ended++
+		}
 	}()
 	writes, cut := flags&accMode != syscall.O_RDONLY, flags&syscall.O_TRUNC != 0
 	n := need{mode: server.Read, open: true, once: true}
 	if writes || cut {
 		n = need{mode: server.Write, open: true}
 	}
-	writer := false
 	err := c.leases.ensureOpen(ctx, in, n, func() {
 		if writer = writes; writer {
 			in.hold.Pages.OpenWriter()
+			in.open.run.begun++
 		}
 	})
 	if err == nil && (writes || cut) {

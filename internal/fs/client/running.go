@@ -31,6 +31,8 @@ const (
 type runState struct {
 	// Opens that have no handle yet: of execve, and of the daemon for writing.
 	starting, ownWriting int32
+	// Opens for writing that have got their lease, and those of them that have ended. The others may yet be refused.
+	begun, ended uint32
 
 	notRunning bool // no other node has run the file since the write lease began
 	notWritten bool // no other node has had it open for writing since the lease began
@@ -154,11 +156,21 @@ func (c *Client) onRuns(ctx context.Context, _ ids.Node, req []byte) (any, error
 	} else if !q.Writers {
 		return server.RunningReply{Found: lasts(ctx, exitLag, func() bool { return c.handles.runs(in) })}, nil
 	}
-	return server.RunningReply{Found: lasts(ctx, closeLag, func() bool {
+	return server.RunningReply{Found: c.handles.staysWritten(ctx, in)}, nil
+}
+
+// staysWritten reports whether a file is open for writing. It awaits the opens in progress, but no later ones, because those find
+// the asker's start and are refused.
+func (ht *handleTable) staysWritten(ctx context.Context, in *inode) bool {
+	in.mu.Lock()
+	begun := in.open.run.begun
+	in.mu.Unlock()
+	return lasts(ctx, closeLag, func() bool {
 		in.mu.Lock()
-		defer in.mu.Unlock()
-		return in.hold.Pages.HasWriters()
-	})}, nil
+		opening, writers := int32(begun-in.open.run.ended) > 0, in.hold.Pages.HasWriters()
+		in.mu.Unlock()
+		return opening || writers && ht.has(in, func(flags uint64) bool { return flags&accMode != syscall.O_RDONLY })
+	})
 }
 
 // Runs says that restored processes execute these files, which they have opened like any other. The inodes have the

@@ -2,6 +2,7 @@ package client
 
 import (
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 
@@ -124,6 +125,35 @@ func TestConcurrentStartAndWriter(t *testing.T) {
 			trees[i].Release(ino, o.Handle, 0, false)
 		}
 	}
+}
+
+// A deployment that keeps trying to overwrite a running program must not keep others from starting it.
+func TestRefusedWriterHindersNoStart(t *testing.T) {
+	t.Parallel()
+	w := newWoods(t)
+	runs, writes := w.tree(2), w.tree(3)
+	ino := w.program(runs, writes)
+	_, err := runs.Open(w.ctx, who, ino, toRun, false)
+	w.ok(err)
+	var over atomic.Bool
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer over.Store(true)
+	for range 2 { // so that one is always being checked
+		wg.Go(func() {
+			for !over.Load() {
+				if _, err := writes.Open(w.ctx, who, ino, toOverwrite, false); err != syscall.ETXTBSY {
+					t.Errorf("the writer: %v", err)
+					return
+				}
+			}
+		})
+	}
+	asked := w.hub.calls(server.MethodRunning)
+	before := asked.Load()
+	w.until(func() bool { return asked.Load() > before+2 })
+	_, err = runs.Open(w.ctx, who, ino, toRun, false)
+	w.ok(err)
 }
 
 func TestRestoredProgramIsBusy(t *testing.T) {
