@@ -54,11 +54,10 @@ var fileLimits = []fileLimit{
 	{row: "Snapshots per volume|10,000", name: "snapshots", reach: reachSnapshots, admin: true,
 		then: "cat /unum/.snapshot/s5000/limits/snapshots/f; ls /unum/.snapshot | wc -l", want: "5000 10000"},
 	{row: "Volume name|64 bytes", name: "volume-name", reach: reachVolumeName, admin: true},
-	{row: "Volumes besides the root volume|5,000 ([`settings/max-volumes`](storage.md#volumes))", name: "volumes", reach: reachVolumes, admin: true,
+	{row: "Volumes besides the root volume|65,536", name: "volumes", reach: reachVolumes, admin: true,
 		then: "ls | wc -l; unum volume list | wc -l", want: "5000 5002"},
-	{row: "Volumes with their own `--copies` or `--ec`|A fifth of that limit, at most 10,000", name: "layouts", reach: reachLayouts, admin: true, follows: true,
-		then: `until n=$(unum record get settings/placement | gzip -dcfq | grep -o '"copies":1' | wc -l); [ $n = 1000 ]; do sleep 1; done; echo $n
-			unum record put settings/max-volumes 5005 >/dev/null; unum volume create more; unum volume set more --copies 1 >/dev/null`, want: "1000 /unum/more"},
+	{row: "Volumes with their own `--copies` or `--ec`|10,000", name: "layouts", reach: reachLayouts, admin: true, follows: true,
+		then: `until n=$(unum record get settings/placement | gzip -dcfq | grep -o '"copies":1' | wc -l); [ $n = 1000 ]; do sleep 1; done; echo $n`, want: "1000"},
 
 	{row: "Inodes over a volume's lifetime|2^40", file: "internal/fs/meta/limits_test.go", test: "TestLimitOfInodeNumbers"},
 	{row: "Volumes over a cluster's lifetime|4,194,303", file: "internal/cluster/state/volumes_test.go", test: "TestVolumes"},

@@ -29,7 +29,6 @@ idle_cost() {
 
 CGO_ENABLED=0 go build -o "$work/volumes" ./bench/scale/volumes
 up --nodes 3 --disk-size 2G
-on n1 "unum record put settings/max-volumes 65536" >/dev/null
 before=$(all_cpu)
 seconds=$(took n1 "$work/volumes create $volumes")
 row "creating $volumes volumes, 48 at a time; CPU of all nodes for each" "$seconds; $((($(all_cpu) - before) / volumes)) ms"

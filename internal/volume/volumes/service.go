@@ -274,11 +274,6 @@ func (sv *Service) Create(ctx context.Context, req *api.CreateVolumeRequest) (*a
 	if err := sv.cfg.Callers.RequireAdmin(ctx, "make volume"); err != nil { // else it would tell anybody what exists in others' directories
 		return fail(err)
 	}
-	if !known { // an interrupted creation already counts
-		if err := checkVolumeCount(sv.cfg.State.View()); err != nil {
-			return fail(err)
-		}
-	}
 	var dir ids.Inode
 	if err := sv.cfg.WithoutRecovery(ctx, func(ctx context.Context) (err error) { // the root volume may not answer during one
 		dir, err = sv.cfg.Files.Dir(ctx, where)

@@ -18,6 +18,9 @@ import (
 // leastQuota is the least that can be set, in bytes: less is a number without its unit.
 const leastQuota = 1 << 20
 
+// maxLayouts bounds the volumes that do not use the default copies. The placement table lists them all in one value.
+const maxLayouts = 10_000
+
 // Update changes a volume's settings, and retries if another caller changes its record at the same time.
 func (sv *Service) Update(ctx context.Context, id ids.Volume, change func(*catalog.VolumeSettings)) error {
 	for {
@@ -51,10 +54,9 @@ func (sv *Service) Update(ctx context.Context, id ids.Volume, change func(*catal
 			if s.Offline && s.Mirror.Site != "" {
 				return errs.E(errs.Invalid, "", "", "a mirror cannot allow offline work").WithRemedy("unum volume set %s --offline no", v.Name)
 			}
-			if !hadLayout && s.HasLayout() {
-				if err := checkLayoutCount(view, sv.cfg.Catalog.LayoutCount()); err != nil {
-					return err
-				}
+			if !hadLayout && s.HasLayout() && sv.cfg.Catalog.LayoutCount() >= maxLayouts {
+				return errs.E(errs.NoSpace, "", "", "%d volumes have their own number of copies or erasure coding, which is the limit", maxLayouts).
+					WithRemedy("change the default with unum record put settings/copies N, and reset those volumes with --copies 0")
 			}
 			c, err := view.SettingsCommand(v, s.Encode())
 			cmd = &c
