@@ -51,7 +51,7 @@ func (h *hub) end() {
 	go func() { h.serving.Wait(); close(served) }()
 	select {
 	case <-served:
-	case <-time.After(lastFlush + 2*time.Second): // a client's last flush waits that long for the stopped replica
+	case <-time.After(2 * time.Second):
 	}
 }
 

@@ -64,6 +64,7 @@ func newTrio(t *testing.T) (w *world, reps map[ids.Node]*stubborn) {
 	t.Cleanup(func() {
 		cancel()
 		runs.Wait()
+		w.hub.end()
 		for _, h := range open {
 			h.Close()
 		}
